@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.shorten import shorten
+from kvorum_proto.wire.rules import rule_of
 
 if TYPE_CHECKING:
     from kvorum._types import Item
@@ -28,6 +29,8 @@ class KvorumError(Exception):
 
     _code: wire.ErrorCode = wire.UNSPECIFIED
     """The error code that the node returned, for gateways that forward it."""
+    _rule = ""
+    """The `rule` field of the node's error."""
 
     def __str__(self) -> str:
         return shorten(super().__str__())
@@ -269,7 +272,7 @@ def from_wire(error: wire.Error) -> KvorumError:
     if error.code == wire.CONFLICT:
         return Conflict(message, None)
     exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
-    exception._code = error.code
+    exception._code, exception._rule = error.code, rule_of(error)
     if error.has_yielded and isinstance(exception, Locked):
         exception._has_yielded = True
     return exception

@@ -15,8 +15,8 @@ import pytest
 
 from kvorum import AsyncClient, Put
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd import errors
 from kvorum_server.etcd.watch_progress import NO_WATCH
+from kvorum_server.gateway import statuses
 from tests.integration.released import RELEASES, installed
 from tests.integration.test_grpc_faults import (
     Network,
@@ -172,7 +172,7 @@ async def test_cut_off_node_relays_and_then_ends_the_stream_so_that_clients_resu
         )
         status, message = await failure(client.read())
         assert status == "UNAVAILABLE"
-        assert errors.NO_LEADER.message not in message
+        assert statuses.NO_LEADER.message not in message
 
 
 async def test_events_that_release_0_2_has_deleted_are_reported_as_compacted(tmp_path, release_0_2):
@@ -213,7 +213,7 @@ async def test_watch_needs_read_permission_for_as_long_as_it_runs(tmp_path):
             for wanted in (ALL_KEYS, {"key": b"team/", "range_end": b"\0"}, {"key": b"other"}):
                 denied = await client.create(**wanted, start_revision=1)
                 assert (denied.canceled, denied.watch_id) == (True, NO_WATCH)
-                assert denied.cancel_reason.endswith(errors.PERMISSION_DENIED.message)
+                assert denied.cancel_reason.endswith(statuses.PERMISSION_DENIED.message)
             assert (await client.create(key=b"team/", range_end=b"team0")).watch_id == 0
             revision = (await kv.put("team/a", "")).revision
             assert changes_of(await client.read()) == [(revision, b"team/a")]

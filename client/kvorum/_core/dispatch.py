@@ -44,6 +44,7 @@ from kvorum._operations import REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import PartitionTable, ServerFrame, ServerHello
 from kvorum_proto.net.endpoints import Endpoint
+from kvorum_proto.wire.rules import rule_of
 
 SWEEP_SECONDS = 0.050
 """The interval between deadline checks. A timer per call would cost more than the call."""
@@ -622,8 +623,7 @@ def _is_session_full(call: Request, error: wire.Error) -> bool:
     """Return whether a node rejected the pending write `call` because the client's session is full.
     A session stores the results of recent writes for retries, up to `session_bytes_max` bytes.
     """
-    phrases = ("session_bytes_max", "stores too many bytes")  # the second is from release 0.2.0
-    return any(phrase in error.message for phrase in phrases) and not call.promise.done()
+    return rule_of(error) == "session_bytes_max" and not call.promise.done()
 
 
 def _is_follower_read(call: Request) -> bool:

@@ -446,7 +446,7 @@ class KeyValue:
             else:
                 response = await self._caller.command(route, batch, TXN, timeout)
         except LimitExceeded as error:
-            if not any(option in str(error) for option in TXN_ONLY_LIMITS):
+            if error._rule not in TXN_ONLY_LIMITS:
                 raise
             raise LimitExceeded(
                 f"{error}; for a txn of this size, use kv.transaction() instead of kv.txn()"

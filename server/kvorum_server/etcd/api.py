@@ -17,11 +17,8 @@ from kvorum_server.etcd.cluster import ClusterService
 from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
 from kvorum_server.etcd.election import ElectionService
 from kvorum_server.etcd.errors import (
-    INVALID_TOKEN,
-    STOPPED,
     STREAM_NEEDS_LOGIN,
     USER_EMPTY,
-    Failure,
     failure_of,
     failure_of_rejection,
 )
@@ -35,6 +32,7 @@ from kvorum_server.etcd.watch import WatchService
 from kvorum_server.gateway.backend import Backend, LocalNode
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
+from kvorum_server.gateway.statuses import INVALID_TOKEN, STOPPED, Failure
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.http2.call import STREAMING, UNARY, Call, CallHandler
 from kvorum_server.transport.http2.router import Method, OpenCall

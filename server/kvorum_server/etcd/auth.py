@@ -19,16 +19,9 @@ from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.clients.logins import LoginRejected, Logins, check_encrypted
 from kvorum_server.etcd.context import Context, EtcdMethod, check_size, parse, unary
-from kvorum_server.etcd.errors import (
-    NO_LEADER,
-    PERMISSION_DENIED,
-    USER_EMPTY,
-    EtcdError,
-    Failure,
-    etcd_failure,
-    kvorum_failure,
-)
+from kvorum_server.etcd.errors import USER_EMPTY, EtcdError, kvorum_failure
 from kvorum_server.etcd.grants import INVALID_MANAGEMENT, grant_of, permission_of
+from kvorum_server.gateway.statuses import NO_LEADER, PERMISSION_DENIED, Failure, etcd_failure
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.status import Status

@@ -6,8 +6,9 @@ from urllib.parse import urlsplit
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
-from kvorum_server.etcd.errors import NO_LEADER, EtcdError, etcd_failure, kvorum_failure
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.statuses import NO_LEADER, etcd_failure
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP

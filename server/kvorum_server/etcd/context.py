@@ -8,11 +8,12 @@ from google.protobuf.message import DecodeError, Message
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
-from kvorum_server.etcd.errors import REQUEST_TOO_LARGE, EtcdError, kvorum_failure
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.requests import cluster_timeout
+from kvorum_server.gateway.statuses import REQUEST_TOO_LARGE
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 

@@ -8,9 +8,10 @@ from typing import Final, NoReturn
 
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.context import Context, EtcdMethod, unary
-from kvorum_server.etcd.errors import EtcdError, Failure
+from kvorum_server.etcd.errors import EtcdError
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.wait_queues import WaitQueues, candidates_of, waiting
+from kvorum_server.gateway.statuses import Failure
 from kvorum_server.transport.status import Status
 
 NO_ELECTED_LEADER: Final = Failure(Status.UNKNOWN, "election: no leader")

@@ -10,7 +10,8 @@ from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from kvorum_server.etcd.errors import REQUEST_TOO_LARGE, EtcdError, kvorum_failure
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
+from kvorum_server.gateway.statuses import REQUEST_TOO_LARGE
 from kvorum_server.transport.status import Status
 
 TOKENS_MAX: Final = 40_000

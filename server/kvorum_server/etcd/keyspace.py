@@ -11,7 +11,8 @@ from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, prefix_end
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.wire.tokens import partition_of
-from kvorum_server.etcd.errors import EMPTY_KEY, NO_LEADER, EtcdError, kvorum_failure
+from kvorum_server.etcd.errors import EMPTY_KEY, EtcdError, kvorum_failure
+from kvorum_server.gateway.statuses import NO_LEADER
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.status import Status
 

@@ -11,7 +11,8 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context, EtcdMethod, batch_of, check_size, parse, unary
-from kvorum_server.etcd.errors import LEASE_TTL_TOO_LARGE, TIMED_OUT, EtcdError
+from kvorum_server.etcd.errors import EtcdError
+from kvorum_server.gateway.statuses import LEASE_TTL_TOO_LARGE, TIMED_OUT
 
 TTL_SECONDS_MIN = 2
 """The minimum TTL of a lease. As in etcd, a shorter requested TTL is rounded up to this value."""

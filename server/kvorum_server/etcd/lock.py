@@ -8,9 +8,9 @@ from typing import Final
 
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.context import Context, EtcdMethod, unary
-from kvorum_server.etcd.errors import Failure
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.wait_queues import WaitQueues, waiting
+from kvorum_server.gateway.statuses import Failure
 from kvorum_server.transport.status import Status
 
 SESSION_EXPIRED: Final = Failure(Status.UNKNOWN, "mutex: session is expired")

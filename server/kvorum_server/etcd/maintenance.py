@@ -12,10 +12,11 @@ from kvorum_proto import cluster_pb2
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
-from kvorum_server.etcd.errors import NO_LEADER, TIMED_OUT, EtcdError, etcd_failure, kvorum_failure
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import ETCD_VERSION
 from kvorum_server.events import TransferRequested
 from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.statuses import NO_LEADER, TIMED_OUT, etcd_failure
 from kvorum_server.transport.status import Status
 from kvorum_server.types import GroupId
 

@@ -8,10 +8,11 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context
-from kvorum_server.etcd.errors import FUTURE_REVISION, EtcdError, kvorum_failure
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.selection import Selection, has_filters
 from kvorum_server.etcd.spans import Span
 from kvorum_server.etcd.writes import MissingRead
+from kvorum_server.gateway.statuses import FUTURE_REVISION
 from kvorum_server.transport.status import Status
 
 MEDIUM_READS_MAX = 8

@@ -24,11 +24,12 @@ from kvorum_server.etcd.context import (
     check_size,
     parse,
 )
-from kvorum_server.etcd.errors import PERMISSION_DENIED, EtcdError, Failure
+from kvorum_server.etcd.errors import EtcdError
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
 from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.open_streams import CREDENTIALS_CHECK_SECONDS
+from kvorum_server.gateway.statuses import PERMISSION_DENIED, Failure
 from kvorum_server.gateway.subscription import (
     EventBatch,
     EventEncoder,

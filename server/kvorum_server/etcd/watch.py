@@ -13,19 +13,12 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.etcd.context import Context, EtcdMethod, parse
-from kvorum_server.etcd.errors import (
-    COMPACTED,
-    PERMISSION_DENIED,
-    STOPPED,
-    EtcdError,
-    Failure,
-    failure_of,
-    kvorum_failure,
-)
+from kvorum_server.etcd.errors import EtcdError, failure_of, kvorum_failure
 from kvorum_server.etcd.keyspace import RESERVED_KEY, Keyspace
 from kvorum_server.etcd.watch_progress import NO_WATCH, ProgressRequests
 from kvorum_server.etcd.watcher import Buffers, Watcher, encode_events
 from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.statuses import COMPACTED, PERMISSION_DENIED, STOPPED, Failure
 from kvorum_server.gateway.subscription import (
     EventEncoder,
     Subscriber,

@@ -1,13 +1,15 @@
-"""Maps the exceptions of kvorum's client library to a gRPC status, a message and an error code.
+"""The error table: how each API reports the exceptions of the client library.
 
 If a node rejected the request, the error code is the one from ``command.proto``. Otherwise it is
 derived from the name of the exception class. ``docs/guide/other-languages.md`` lists the codes.
 """
 
+from http import HTTPStatus
 from typing import NamedTuple
 
 from kvorum import _errors as errors
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.wire.rules import DUPLICATE_KEY
 from kvorum_server.transport.status import ERROR_KEY, Metadata, Status
 
 OLDEST_REVISION_KEY = "kvorum-oldest-revision"
@@ -20,65 +22,134 @@ class LevelTooLow(errors.KvorumError):
     """
 
 
+HTTP_STATUSES = {
+    Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
+    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
+    Status.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
+    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    Status.ALREADY_EXISTS: HTTPStatus.CONFLICT,
+    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    Status.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    Status.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
+    Status.ABORTED: HTTPStatus.CONFLICT,
+    Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
+    Status.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+    Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+    Status.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
+}
+
+
+class Failure(NamedTuple):
+    """The gRPC status and the message with which a call of etcd's API fails."""
+
+    status: Status
+    message: str
+
+
+def etcd_failure(status: Status, text: str) -> Failure:
+    """Return one of etcd's errors. Clients recognize it by its exact `text`."""
+    return Failure(status, f"etcdserver: {text}")
+
+
+KEY_NOT_FOUND = etcd_failure(Status.INVALID_ARGUMENT, "key not found")
+TOO_MANY_OPERATIONS = etcd_failure(Status.INVALID_ARGUMENT, "too many operations in txn request")
+KEY_GIVEN_TWICE = etcd_failure(Status.INVALID_ARGUMENT, "duplicate key given in txn request")
+REQUEST_TOO_LARGE = etcd_failure(Status.INVALID_ARGUMENT, "request is too large")
+COMPACTED = etcd_failure(Status.OUT_OF_RANGE, "mvcc: required revision has been compacted")
+FUTURE_REVISION = etcd_failure(Status.OUT_OF_RANGE, "mvcc: required revision is a future revision")
+LEASE_NOT_FOUND = etcd_failure(Status.NOT_FOUND, "requested lease not found")
+LEASE_EXISTS = etcd_failure(Status.FAILED_PRECONDITION, "lease already exists")
+LEASE_TTL_TOO_LARGE = etcd_failure(Status.OUT_OF_RANGE, "too large lease TTL")
+NO_SPACE = etcd_failure(Status.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+TOO_MANY_REQUESTS = etcd_failure(Status.RESOURCE_EXHAUSTED, "too many requests")
+INVALID_TOKEN = etcd_failure(Status.UNAUTHENTICATED, "invalid auth token")
+PERMISSION_DENIED = etcd_failure(Status.PERMISSION_DENIED, "permission denied")
+NO_LEADER = etcd_failure(Status.UNAVAILABLE, "no leader")
+STOPPED = etcd_failure(Status.UNAVAILABLE, "server stopped")
+TIMED_OUT = etcd_failure(Status.UNAVAILABLE, "request timed out")
+
+
 class ErrorStatus(NamedTuple):
-    """The gRPC status and error code for an error."""
+    """How the APIs report an error. Without ``etcd``, etcd's API uses kvorum's status and message.
+    Without ``http``, the HTTP status follows from the gRPC status.
+    """
 
     status: Status
     code: str
+    etcd: Failure | None = None
+    http: HTTPStatus | None = None
+
+    @property
+    def http_status(self) -> HTTPStatus:
+        """The status in the REST API."""
+        return self.http or HTTP_STATUSES.get(self.status, HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
 STATUS_BY_CODE = {
     wire.REQUEST_ID_REUSED: ErrorStatus(Status.INVALID_ARGUMENT, "REQUEST_ID_REUSED"),
     wire.REQUEST_IDS_FULL: ErrorStatus(Status.RESOURCE_EXHAUSTED, "REQUEST_IDS_FULL"),
 }
-"""Maps an internal error code to the gRPC status and the error name that the client receives.
-
-It lists only the codes that have no exception class of their own.
-"""
+"""The error codes that have no exception class of their own."""
 
 STATUS_BY_ERROR = {
     errors.InvalidRequest: ErrorStatus(Status.INVALID_ARGUMENT, "INVALID_REQUEST"),
     errors.Malformed: ErrorStatus(Status.INVALID_ARGUMENT, "MALFORMED"),
     errors.LimitExceeded: ErrorStatus(Status.INVALID_ARGUMENT, "LIMIT_EXCEEDED"),
     errors.SeveralPartitions: ErrorStatus(Status.INVALID_ARGUMENT, "SEVERAL_PARTITIONS"),
-    errors.KeyNotFound: ErrorStatus(Status.NOT_FOUND, "KEY_NOT_FOUND"),
-    errors.LeaseNotFound: ErrorStatus(Status.NOT_FOUND, "LEASE_NOT_FOUND"),
-    errors.LeaseExists: ErrorStatus(Status.ALREADY_EXISTS, "LEASE_EXISTS"),
+    errors.KeyNotFound: ErrorStatus(Status.NOT_FOUND, "KEY_NOT_FOUND", KEY_NOT_FOUND),
+    errors.LeaseNotFound: ErrorStatus(Status.NOT_FOUND, "LEASE_NOT_FOUND", LEASE_NOT_FOUND),
+    errors.LeaseExists: ErrorStatus(Status.ALREADY_EXISTS, "LEASE_EXISTS", LEASE_EXISTS),
     errors.NotAnInteger: ErrorStatus(Status.FAILED_PRECONDITION, "NOT_AN_INTEGER"),
     errors.RangeTooLarge: ErrorStatus(Status.FAILED_PRECONDITION, "RANGE_TOO_LARGE"),
-    LevelTooLow: ErrorStatus(Status.FAILED_PRECONDITION, "LEVEL_TOO_LOW"),
-    errors.Unauthenticated: ErrorStatus(Status.UNAUTHENTICATED, "UNAUTHENTICATED"),
-    errors.PermissionDenied: ErrorStatus(Status.PERMISSION_DENIED, "PERMISSION_DENIED"),
+    LevelTooLow: ErrorStatus(
+        Status.FAILED_PRECONDITION, "LEVEL_TOO_LOW", http=HTTPStatus.SERVICE_UNAVAILABLE
+    ),
+    errors.Unauthenticated: ErrorStatus(Status.UNAUTHENTICATED, "UNAUTHENTICATED", INVALID_TOKEN),
+    errors.PermissionDenied: ErrorStatus(
+        Status.PERMISSION_DENIED, "PERMISSION_DENIED", PERMISSION_DENIED
+    ),
     errors.OutOfBounds: ErrorStatus(Status.OUT_OF_RANGE, "OUT_OF_BOUNDS"),
-    errors.Compacted: ErrorStatus(Status.OUT_OF_RANGE, "COMPACTED"),
-    errors.FutureRevision: ErrorStatus(Status.OUT_OF_RANGE, "FUTURE_REVISION"),
-    errors.Locked: ErrorStatus(Status.ABORTED, "LOCKED"),
-    errors.Busy: ErrorStatus(Status.RESOURCE_EXHAUSTED, "BUSY"),
-    errors.DiskFull: ErrorStatus(Status.RESOURCE_EXHAUSTED, "DISK_FULL"),
-    errors.Unavailable: ErrorStatus(Status.UNAVAILABLE, "UNAVAILABLE"),
-    errors.TooStale: ErrorStatus(Status.UNAVAILABLE, "TOO_STALE"),
-    errors.WrongGroup: ErrorStatus(Status.UNAVAILABLE, "WRONG_GROUP"),
-    errors.ClientClosed: ErrorStatus(Status.UNAVAILABLE, "STOPPING"),
-    errors.DeadlineExceeded: ErrorStatus(Status.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED"),
-    errors.UnknownOutcome: ErrorStatus(Status.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME"),
+    errors.Compacted: ErrorStatus(Status.OUT_OF_RANGE, "COMPACTED", COMPACTED, HTTPStatus.GONE),
+    errors.FutureRevision: ErrorStatus(Status.OUT_OF_RANGE, "FUTURE_REVISION", FUTURE_REVISION),
+    errors.Locked: ErrorStatus(Status.ABORTED, "LOCKED", TIMED_OUT),
+    errors.Busy: ErrorStatus(Status.RESOURCE_EXHAUSTED, "BUSY", TOO_MANY_REQUESTS),
+    errors.DiskFull: ErrorStatus(
+        Status.RESOURCE_EXHAUSTED, "DISK_FULL", NO_SPACE, HTTPStatus.INSUFFICIENT_STORAGE
+    ),
+    errors.Unavailable: ErrorStatus(Status.UNAVAILABLE, "UNAVAILABLE", NO_LEADER),
+    errors.TooStale: ErrorStatus(Status.UNAVAILABLE, "TOO_STALE", NO_LEADER),
+    errors.WrongGroup: ErrorStatus(Status.UNAVAILABLE, "WRONG_GROUP", NO_LEADER),
+    errors.ClientClosed: ErrorStatus(Status.UNAVAILABLE, "STOPPING", STOPPED),
+    # HTTP status 504 is reserved for writes that may have been applied.
+    errors.DeadlineExceeded: ErrorStatus(
+        Status.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED", TIMED_OUT, HTTPStatus.SERVICE_UNAVAILABLE
+    ),
+    errors.UnknownOutcome: ErrorStatus(Status.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME", TIMED_OUT),
     errors.KvorumError: ErrorStatus(Status.UNKNOWN, "UNSPECIFIED"),
 }
-"""Maps an exception class to the gRPC status and the error name that the client receives.
+"""A class that is not listed uses the entry of its nearest base class."""
 
-A class that is not listed uses the entry of its nearest base class.
-"""
+ETCD_BY_RULE = {
+    DUPLICATE_KEY: KEY_GIVEN_TWICE,
+    "value_bytes_max": REQUEST_TOO_LARGE,
+    "request_bytes_max": REQUEST_TOO_LARGE,
+    "transaction_operations_max": TOO_MANY_OPERATIONS,
+    "lease_ttl_ms_max": LEASE_TTL_TOO_LARGE,
+    "session_bytes_max": TOO_MANY_REQUESTS,
+}
 
 
 def error_status(error: errors.KvorumError) -> ErrorStatus:
-    """Return the gRPC status and error code for `error`."""
+    """Return how the APIs report `error`."""
     if error._code in STATUS_BY_CODE:
         return STATUS_BY_CODE[error._code]
-    return next(STATUS_BY_ERROR[kind] for kind in type(error).__mro__ if kind in STATUS_BY_ERROR)
+    found = next(STATUS_BY_ERROR[kind] for kind in type(error).__mro__ if kind in STATUS_BY_ERROR)
+    return found._replace(etcd=ETCD_BY_RULE.get(error._rule, found.etcd))
 
 
 def grpc_failure_of(error: errors.KvorumError) -> tuple[Status, str, Metadata]:
     """Return the status, message and trailing metadata of a call that fails with `error`."""
-    status, code = error_status(error)
+    status, code, *_ = error_status(error)
     metadata = [(ERROR_KEY, code)]
     if isinstance(error, errors.Compacted):
         metadata.append((OLDEST_REVISION_KEY, str(error.oldest_revision)))

@@ -5,7 +5,6 @@ import contextlib
 from collections import deque
 from collections.abc import Iterator, Mapping
 from functools import partial
-from http import HTTPStatus
 from typing import Final
 
 from aiohttp import web
@@ -15,7 +14,6 @@ from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.limits import StreamLimit
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
 from kvorum_server.transport.http2.plain_call import PlainCall
-from kvorum_server.transport.status import Status
 
 PART_BYTES: Final = 64 << 10
 """The size of the chunks in which HTTP request bodies are read and responses are written.
@@ -32,22 +30,6 @@ STALL_SECONDS: Final = 5.0
 
 This applies only while the buffers of all HTTP API calls exceed a quarter of their memory limit.
 """
-
-HTTP_STATUSES: Final[Mapping[Status, HTTPStatus]] = {
-    Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
-    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
-    Status.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
-    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
-    Status.ALREADY_EXISTS: HTTPStatus.CONFLICT,
-    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
-    Status.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
-    Status.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
-    Status.ABORTED: HTTPStatus.CONFLICT,
-    Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
-    Status.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
-    Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
-    Status.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
-}
 
 
 class SharedBuffers:

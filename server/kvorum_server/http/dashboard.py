@@ -19,12 +19,7 @@ from kvorum import (
     AsyncClient,
     Compacted,
     Conflict,
-    FutureRevision,
-    InvalidRequest,
     KvorumError,
-    LimitExceeded,
-    PermissionDenied,
-    Unauthenticated,
 )
 from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRejected, Logins
 from kvorum_server.config import Config
@@ -32,6 +27,7 @@ from kvorum_server.gateway import key_browser
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
+from kvorum_server.gateway.statuses import error_status
 from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
 from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
@@ -172,16 +168,10 @@ class Dashboard:
             try:
                 async with client_for(caller_of(request)) as client:
                     body = await handler(request, client)
-            except (InvalidBody, InvalidRequest, LimitExceeded, Compacted, FutureRevision) as error:
+            except InvalidBody as error:
                 raise_http_error(400, str(error))
-            except Unauthenticated as error:
-                raise_http_error(401, str(error))
-            except PermissionDenied as error:
-                raise_http_error(403, str(error))
-            except Conflict as error:
-                raise_http_error(409, str(error))
             except KvorumError as error:
-                raise_http_error(503, str(error))
+                raise_http_error(_status_of(error), str(error))
             # Values may be secrets, which must not stay in the browser's disk cache.
             return web.json_response(
                 body, headers={**SECURITY_HEADERS, "Cache-Control": "no-store"}
@@ -250,6 +240,14 @@ class Dashboard:
             )
         self._gateway.backend(caller_of(request)).check_credentials(request.path)
         return await key_browser.write_key(client, key, value, revision)
+
+
+def _status_of(error: KvorumError) -> int:
+    """Return REST's status for `error`, except where the dashboard has always had another one."""
+    if isinstance(error, (Compacted, Conflict)):
+        return 400 if isinstance(error, Compacted) else 409
+    status = error_status(error).http_status
+    return status if status in (400, 401, 403, 504) else 503
 
 
 async def _history(request: web.Request, client: AsyncClient) -> Json:

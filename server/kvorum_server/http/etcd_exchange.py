@@ -11,21 +11,15 @@ from aiohttp import HttpVersion11, web
 from google.protobuf.message import Message
 
 from kvorum_proto.command_pb2 import Error
-from kvorum_server.etcd.errors import (
-    REQUEST_TOO_LARGE,
-    EtcdError,
-    Failure,
-    failure_of_rejection,
-    kvorum_failure,
-)
+from kvorum_server.etcd.errors import EtcdError, failure_of_rejection, kvorum_failure
 from kvorum_server.etcd.json_messages import (
     ObjectSplitter,
     encode_response,
     invalid_json,
     parse_request,
 )
+from kvorum_server.gateway.statuses import HTTP_STATUSES, REQUEST_TOO_LARGE, Failure
 from kvorum_server.http.api_calls import (
-    HTTP_STATUSES,
     PART_BYTES,
     TRANSFER_SECONDS,
     HttpExchange,

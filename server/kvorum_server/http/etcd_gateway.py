@@ -12,15 +12,10 @@ from kvorum import Busy
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.api import EtcdApi, descriptor_of, streaming_of
-from kvorum_server.etcd.errors import (
-    STOPPED,
-    EtcdError,
-    failure_of,
-    failure_of_rejection,
-    kvorum_failure,
-)
+from kvorum_server.etcd.errors import EtcdError, failure_of, failure_of_rejection, kvorum_failure
 from kvorum_server.etcd.keyspace import ETCD_VERSION
 from kvorum_server.gateway.backend import Backend
+from kvorum_server.gateway.statuses import STOPPED
 from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.etcd_exchange import (
     JsonExchange,

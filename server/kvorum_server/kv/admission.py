@@ -36,7 +36,7 @@ from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
 from kvorum_server.config import Config
-from kvorum_server.kv.rejection import Rejection, check_token
+from kvorum_server.kv.rejection import Rejection, check_token, duplicate_key
 from kvorum_server.kv.request_ids import check_request
 from kvorum_server.state_machine import CATALOG_COMMANDS, SEQUENTIAL_DIGITS
 
@@ -302,7 +302,7 @@ class Admission:
                 case _:
                     raise _unsupported_write()
             if key in written:
-                raise _invalid("the transaction writes a key twice")
+                raise duplicate_key()
             written.add(key)
 
     # --- Shared ---
@@ -324,6 +324,7 @@ class Admission:
                 ErrorCode.LIMIT_EXCEEDED,
                 f"a ttl of {ttl_ms} ms is not between lease_ttl_ms_min ({shortest}) and "
                 f"lease_ttl_ms_max ({longest})",
+                rule="lease_ttl_ms_max",
             )
 
     def _range(self, key: bytes, range_end: bytes) -> None:
@@ -470,6 +471,7 @@ def _at_most(limit: int, option: str, found: int, what: str) -> None:
             ErrorCode.LIMIT_EXCEEDED,
             f"the request is too large: it has {found} {what}, but the server's configuration "
             f"allows at most {option} ({limit})",
+            rule=option.rpartition(" ")[2],
         )
 
 
@@ -505,7 +507,7 @@ def _written(branch: Iterable[Operation]) -> tuple[set[_Keys], _Ranges]:
         keys_else, ranges_else = _written(operation.txn.failure)
         ranges = ranges_then + ranges_else
         if any(_overlaps(start, end, keys) for start, end in ranges for keys in put):
-            raise _invalid("the transaction writes a key twice")
+            raise duplicate_key()
         for keys in keys_then | keys_else:
             _add(put, keys, deleted)
         deleted += ranges
@@ -525,7 +527,7 @@ def _keys_of(put: Put) -> _Keys:
 
 def _add(put: set[_Keys], keys: _Keys, deleted: _Ranges) -> None:
     if keys in put or any(_overlaps(start, end, keys) for start, end in deleted):
-        raise _invalid("the transaction writes a key twice")
+        raise duplicate_key()
     put.add(keys)
 
 

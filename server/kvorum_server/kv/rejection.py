@@ -12,12 +12,14 @@ upgrading all nodes. See ``legacy_message`` in :class:`Rejection`.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
+from kvorum_proto.wire.rules import DUPLICATE_KEY
 from kvorum_proto.wire.tokens import TokenRange
 
 REWORDED_LEVEL = 5
 """The first feature level (cluster-wide format version) at which rejected commands use the current
 wording of their error messages. Lower levels use the wording of kvorum 0.2.
 """
+RULES_LEVEL = 6
 
 
 class Rejection(Exception):
@@ -28,10 +30,16 @@ class Rejection(Exception):
     """
 
     def __init__(
-        self, code: ErrorCode, message: str, *, legacy_message: str = "", oldest_revision: int = 0
+        self,
+        code: ErrorCode,
+        message: str,
+        *,
+        legacy_message: str = "",
+        oldest_revision: int = 0,
+        rule: str = "",
     ) -> None:
         super().__init__(message)
-        self.error = Error(code=code, message=message, oldest_revision=oldest_revision)
+        self.error = Error(code=code, message=message, oldest_revision=oldest_revision, rule=rule)
         self._legacy_message = legacy_message
 
     def result(self) -> Result:
@@ -47,6 +55,8 @@ class Rejection(Exception):
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:
             result.error.message = self._legacy_message
+        if level < RULES_LEVEL:
+            result.error.rule = ""
         return result.SerializeToString()
 
 
@@ -64,6 +74,13 @@ def check_token(key: bytes, tokens: TokenRange) -> None:
         )
 
 
-def encoded_error(code: ErrorCode, message: str) -> bytes:
+def duplicate_key() -> Rejection:
+    """Return the rejection of a txn that writes a key twice."""
+    return Rejection(
+        ErrorCode.INVALID_REQUEST, "the transaction writes a key twice", rule=DUPLICATE_KEY
+    )
+
+
+def encoded_error(code: ErrorCode, message: str, rule: str = "") -> bytes:
     """Return a serialized ``Result`` message that holds an error with `code` and `message`."""
-    return Rejection(code, message).result().SerializeToString()
+    return Rejection(code, message, rule=rule).result().SerializeToString()

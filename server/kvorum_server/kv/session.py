@@ -54,6 +54,7 @@ TOO_MANY_BYTES = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
     "the session's unacknowledged results have reached session_bytes_max; acknowledge earlier "
     "results first",
+    "session_bytes_max",
 )
 TOO_MANY_SESSIONS = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,

@@ -10,7 +10,6 @@ from aiohttp import web
 from kvorum import ClientClosed, Compacted, KvorumError
 from kvorum_proto.shorten import shorten
 from kvorum_server.gateway.statuses import error_status
-from kvorum_server.http.api_calls import HTTP_STATUSES
 
 HEADERS: Final = {
     "Cache-Control": "private, no-cache",
@@ -19,15 +18,6 @@ HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
 }
 """The headers of every response. They stop browsers from running or embedding a stored value."""
-
-STATUS_OF_CODE: Final[Mapping[str, HTTPStatus]] = {
-    "COMPACTED": HTTPStatus.GONE,
-    # Status 504 is reserved for writes that may have been applied.
-    "DEADLINE_EXCEEDED": HTTPStatus.SERVICE_UNAVAILABLE,
-    "DISK_FULL": HTTPStatus.INSUFFICIENT_STORAGE,
-    "LEVEL_TOO_LOW": HTTPStatus.SERVICE_UNAVAILABLE,
-}
-"""The errors whose HTTP status does not follow from their gRPC status."""
 
 RETRY_LATER: Final = {"Retry-After": "1"}
 HEADERS_OF_STATUS: Final[Mapping[HTTPStatus, Mapping[str, str]]] = {
@@ -57,13 +47,12 @@ def rest_error(error: KvorumError | RestError) -> RestError:
     """Convert an `error` of the client library to a RestError. Return a RestError unchanged."""
     if isinstance(error, RestError):
         return error
-    grpc_status, code = error_status(error)
-    status = STATUS_OF_CODE.get(code) or HTTP_STATUSES.get(grpc_status)
+    found = error_status(error)
     is_stopping = isinstance(error, ClientClosed)
     message = (
         "the node is stopping; send the request to another node" if is_stopping else str(error)
     )
-    result = RestError(status or HTTPStatus.INTERNAL_SERVER_ERROR, code, message)
+    result = RestError(found.http_status, found.code, message)
     if isinstance(error, Compacted):
         result.document["oldest_revision"] = error.oldest_revision
     return result

@@ -9,13 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd.errors import REQUEST_TOO_LARGE, EtcdError
+from kvorum_server.etcd.errors import EtcdError
 from kvorum_server.etcd.json_messages import (
     TOKENS_MAX,
     ObjectSplitter,
     encode_response,
     parse_request,
 )
+from kvorum_server.gateway.statuses import REQUEST_TOO_LARGE
 
 TEXTS = st.text('{}[]",\\ é\n', max_size=6)
 FIELDS = st.sampled_from(

@@ -9,6 +9,7 @@ import pytest
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.etcd import api, context, errors, keyspace, kv, ranges, selection
+from kvorum_server.gateway import statuses
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.local_etcd_api import failure, serving
 
@@ -77,14 +78,14 @@ async def test_invalid_requests_fail_with_etcds_errors(tmp_path):
             (etcd.Put(pb.PutRequest()), errors.EMPTY_KEY),
             (etcd.Range(pb.RangeRequest(range_end=b"z")), errors.EMPTY_KEY),
             (etcd.Put(pb.PutRequest(key=b"\x00lock")), keyspace.RESERVED_KEY),
-            (etcd.Put(pb.PutRequest(key=b"a", lease=-5)), errors.LEASE_NOT_FOUND),
-            (etcd.Put(pb.PutRequest(key=b"a", ignore_value=True)), errors.KEY_NOT_FOUND),
-            (etcd.Put(pb.PutRequest(key=b"a", value=bytes(3 << 19))), errors.REQUEST_TOO_LARGE),
-            (etcd.Range(pb.RangeRequest(key=b"a", revision=2)), errors.COMPACTED),
-            (etcd.Range(pb.RangeRequest(**ALL, revision=9)), errors.FUTURE_REVISION),
+            (etcd.Put(pb.PutRequest(key=b"a", lease=-5)), statuses.LEASE_NOT_FOUND),
+            (etcd.Put(pb.PutRequest(key=b"a", ignore_value=True)), statuses.KEY_NOT_FOUND),
+            (etcd.Put(pb.PutRequest(key=b"a", value=bytes(3 << 19))), statuses.REQUEST_TOO_LARGE),
+            (etcd.Range(pb.RangeRequest(key=b"a", revision=2)), statuses.COMPACTED),
+            (etcd.Range(pb.RangeRequest(**ALL, revision=9)), statuses.FUTURE_REVISION),
             (etcd.Range(pb.RangeRequest(key=b"a", sort_order=9)), errors.INVALID_SORT_OPTION),
-            (etcd.Txn(pb.TxnRequest(success=[put(b"a"), put(b"a")])), errors.DUPLICATE_KEY),
-            (etcd.Txn(pb.TxnRequest(failure=too_many)), errors.TOO_MANY_OPERATIONS),
+            (etcd.Txn(pb.TxnRequest(success=[put(b"a"), put(b"a")])), statuses.KEY_GIVEN_TWICE),
+            (etcd.Txn(pb.TxnRequest(failure=too_many)), statuses.TOO_MANY_OPERATIONS),
         ):
             assert await failure(call) == as_reported(expected)
         assert (await etcd.Range(pb.RangeRequest(**ALL))).header.revision == 4

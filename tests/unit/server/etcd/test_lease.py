@@ -3,8 +3,8 @@
 import asyncio
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd import errors
 from kvorum_server.etcd.lease import TTL_SECONDS_MIN, UNKNOWN_TTL
+from kvorum_server.gateway import statuses
 from tests.kit.local_etcd_api import failure, serving
 
 
@@ -29,9 +29,9 @@ async def test_grant_raises_a_short_ttl_and_rejects_invalid_requests(tmp_path):
         assert (await grant(pb.LeaseGrantRequest(TTL=-1))).TTL == TTL_SECONDS_MIN
         await grant(pb.LeaseGrantRequest(TTL=600, ID=7))
         for call, expected in (
-            (grant(pb.LeaseGrantRequest(TTL=600, ID=7)), errors.LEASE_EXISTS),
-            (grant(pb.LeaseGrantRequest(TTL=2**63 - 1)), errors.LEASE_TTL_TOO_LARGE),
-            (served.etcd.LeaseRevoke(pb.LeaseRevokeRequest(ID=-8)), errors.LEASE_NOT_FOUND),
+            (grant(pb.LeaseGrantRequest(TTL=600, ID=7)), statuses.LEASE_EXISTS),
+            (grant(pb.LeaseGrantRequest(TTL=2**63 - 1)), statuses.LEASE_TTL_TOO_LARGE),
+            (served.etcd.LeaseRevoke(pb.LeaseRevokeRequest(ID=-8)), statuses.LEASE_NOT_FOUND),
         ):
             assert await failure(call) == (expected.status.name, expected.message)
 
@@ -50,4 +50,4 @@ async def test_keep_alive_ends_when_the_node_stops(tmp_path):
         await call.write(pb.LeaseKeepAliveRequest(ID=7))
         await call.read()
         served.node.gateway.begin_shutdown()
-        assert await failure(call.read()) == ("UNAVAILABLE", errors.STOPPED.message)
+        assert await failure(call.read()) == ("UNAVAILABLE", statuses.STOPPED.message)

@@ -6,10 +6,10 @@ import contextlib
 import pytest
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd import errors
 from kvorum_server.etcd.election import MISSING_LEADER_KEY, NO_ELECTED_LEADER, NOT_LEADER
 from kvorum_server.etcd.lock import SESSION_EXPIRED
 from kvorum_server.etcd.wait_queues import DEFAULT_TTL_SECONDS, candidates_of
+from kvorum_server.gateway import statuses
 from tests.kit.cluster import eventually
 from tests.kit.local_etcd_api import failure, serving
 
@@ -76,7 +76,7 @@ async def test_cancelled_waiter_leaves_and_its_successor_keeps_waiting(tmp_path)
         await expect_queue(served, b"q/1", b"q/3")
         assert not third.done()
         served.node.gateway.begin_shutdown()
-        await expect_failure(third, errors.STOPPED)
+        await expect_failure(third, statuses.STOPPED)
         await expect_queue(served, b"q/1")
 
 
@@ -115,14 +115,14 @@ async def test_waiter_rewrites_its_key_if_a_later_call_has_written_it(tmp_path):
 
 async def test_waiter_whose_lease_has_ended_does_not_get_the_lock(tmp_path):
     async with with_leases(tmp_path, client_watches_max=1) as served:
-        await expect_failure(lock(served, 9), errors.LEASE_NOT_FOUND)
+        await expect_failure(lock(served, 9), statuses.LEASE_NOT_FOUND)
         await lock(served, 0)
         (owner,) = await queue_of(served)
         lease = await served.etcd.LeaseTimeToLive(pb.LeaseTimeToLiveRequest(ID=owner.lease))
         assert lease.grantedTTL == DEFAULT_TTL_SECONDS
         waiter = lock(served, 2)
         await expect_queue(served, owner.key, b"q/2")
-        await expect_failure(lock(served, 3), errors.TOO_MANY_REQUESTS)
+        await expect_failure(lock(served, 3), statuses.TOO_MANY_REQUESTS)
         await served.etcd.LeaseRevoke(pb.LeaseRevokeRequest(ID=2))
         await served.etcd.Unlock(pb.UnlockRequest(key=owner.key))
         await expect_failure(waiter, SESSION_EXPIRED)

@@ -7,10 +7,10 @@ import pytest
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.config import Config
-from kvorum_server.etcd import errors
 from kvorum_server.etcd.watch import DUPLICATE_ID, EMPTY_RANGE
 from kvorum_server.etcd.watch_progress import NO_WATCH
 from kvorum_server.etcd.watcher import Buffers
+from kvorum_server.gateway import statuses
 from tests.kit.cluster import eventually
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import ALL_KEYS, WatchClient, changes_of
@@ -103,7 +103,7 @@ async def test_invalid_watch_is_rejected_and_the_stream_continues(tmp_path):
         for fields, reason in (
             ({"key": b"a", "watch_id": 7}, DUPLICATE_ID.message),
             ({"key": b"b", "range_end": b"a"}, EMPTY_RANGE.message),
-            ({"key": b"a", "start_revision": -1}, errors.COMPACTED.message),
+            ({"key": b"a", "start_revision": -1}, statuses.COMPACTED.message),
             ({"key": b"\0a"}, "reserved"),
             ({"key": b"\0a", "range_end": b"\0b"}, "reserved"),
             ({"key": b"a" * 9000}, "key_bytes_max"),
@@ -288,4 +288,4 @@ async def test_shutdown_ends_the_stream_as_unavailable(tmp_path):
         client = WatchClient(served.etcd)
         await client.create(key=b"a")
         served.node.begin_stop()
-        assert await failure(client.read()) == ("UNAVAILABLE", errors.STOPPED.message)
+        assert await failure(client.read()) == ("UNAVAILABLE", statuses.STOPPED.message)

@@ -9,7 +9,7 @@ import json
 import aiohttp
 
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.etcd import errors
+from kvorum_server.gateway import statuses
 from kvorum_server.http import api_calls, etcd_exchange, server
 from kvorum_server.http.etcd_gateway import PATHS
 from kvorum_server.node.shutdown import hand_over
@@ -98,7 +98,7 @@ async def test_largest_value_is_stored_and_a_larger_body_is_rejected(tmp_path):
         assert (await post(http, "kv/range", PUT))[1]["kvs"][0]["value"] == value
         for larger in ("AAAA" * 8 + value, "AAAA" * size):
             status, body = await post(http, "kv/put", {**PUT, "value": larger})
-            assert (status, body["error"]) == (400, errors.REQUEST_TOO_LARGE.message)
+            assert (status, body["error"]) == (400, statuses.REQUEST_TOO_LARGE.message)
         assert calls_of(served).buffers.budget.used_bytes == 0
 
 
@@ -251,7 +251,7 @@ async def test_shutdown_ends_watches_and_finishes_other_calls(tmp_path):
         await until_running(served, 2)
         stopping = asyncio.create_task(hand_over(node.core, node._server, node.gateway))
         error = (await next_line(watch))["error"]
-        assert (error["grpc_code"], error["message"]) == (14, errors.STOPPED.message)
+        assert (error["grpc_code"], error["message"]) == (14, statuses.STOPPED.message)
         assert (await post(http, "kv/put", PUT))[0] == 503
         is_stopping.set()
         assert (await put)[0] == 200

@@ -14,7 +14,7 @@ from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_proto import store_pb2
 from kvorum_server.config import KIB, MIB
-from kvorum_server.etcd.errors import NO_SPACE
+from kvorum_server.gateway.statuses import NO_SPACE
 from tests.kit.cluster import eventually
 from tests.kit.local_etcd_api import LocalEtcdApi, failure, serving
 
