@@ -39,6 +39,8 @@ TXN_DEPTH_MAX = 32
 Nodes have their own limit, `transaction_depth_max`. The client checks too, because a node cannot
 even parse a very deeply nested txn. All requests that were sent in the same frame would then fail.
 """
+REQUEST_BYTES_CEILING = 7 << 20
+"""The limit even if `request_bytes_max` is higher, because a request must fit in one frame."""
 REQUEST_BYTES_MAX = 2 << 20
 """The maximum request size that nodes accept."""
 
@@ -50,9 +52,9 @@ def as_bytes(value: Bytes, name: str) -> bytes:
     b'\\xc3\\xa9'
     """
     if isinstance(value, (str, bytes, bytearray, memoryview)):
-        if len(value) > REQUEST_BYTES_MAX:  # check before copying
+        if len(value) > REQUEST_BYTES_CEILING:  # check before copying
             raise LimitExceeded(
-                f"{name} has {len(value)} bytes; the request size limit is {REQUEST_BYTES_MAX}"
+                f"{name} has {len(value)} bytes, above the request size limit; store less data"
             )
         return value.encode() if isinstance(value, str) else bytes(value)
     raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; convert it first")

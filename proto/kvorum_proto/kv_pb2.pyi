@@ -51,7 +51,7 @@ class ClientFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., proposals: _Optional[_Iterable[_Union[Proposal, _Mapping]]] = ..., inquiries: _Optional[_Iterable[_Union[Inquiry, _Mapping]]] = ...) -> None: ...
 
 class ServerHello(_message.Message):
-    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level")
+    __slots__ = ("wire_version", "cluster_id", "member", "name", "table", "addresses", "address", "principal", "level", "request_bytes_max")
     WIRE_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,7 @@ class ServerHello(_message.Message):
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     wire_version: int
     cluster_id: bytes
     member: int
@@ -70,7 +71,8 @@ class ServerHello(_message.Message):
     address: str
     principal: int
     level: int
-    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
+    request_bytes_max: int
+    def __init__(self, wire_version: _Optional[int] = ..., cluster_id: _Optional[bytes] = ..., member: _Optional[int] = ..., name: _Optional[str] = ..., table: _Optional[_Union[PartitionTable, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., principal: _Optional[int] = ..., level: _Optional[int] = ..., request_bytes_max: _Optional[int] = ...) -> None: ...
 
 class Replies(_message.Message):
     __slots__ = ("group", "ids", "results", "term", "log_time", "revision")

@@ -203,7 +203,9 @@ class Config:
     value_bytes_max: int = _option(
         1536 * KIB, "Maximum size of a value, and of a request to etcd's API.", 1
     )
-    request_bytes_max: int = _option(2 * MIB, "Maximum size of a single request.", 1)
+    request_bytes_max: int = _option(
+        2 * MIB, "Maximum size of a single request. Values above 7 MiB act as 7 MiB.", 1
+    )
     transaction_operations_max: int = _option(
         128,
         "Maximum length of each list of a txn: compares, success and failure operations. A nested "

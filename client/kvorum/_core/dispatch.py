@@ -40,7 +40,7 @@ from kvorum._errors import (
     code_name,
     from_wire,
 )
-from kvorum._operations import REQUEST_BYTES_MAX
+from kvorum._operations import REQUEST_BYTES_CEILING, REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import PartitionTable, ServerFrame, ServerHello
 from kvorum_proto.net.endpoints import Endpoint
@@ -174,6 +174,10 @@ class Dispatcher:
         self.pending.calls[call] = None
         call.route.enqueue(call)
 
+    def allow_request_bytes(self, size: int) -> None:
+        """Raise the limit on the size of a request to `size`, or as far as possible."""
+        self.request_bytes_max = min(max(self.request_bytes_max, size), REQUEST_BYTES_CEILING)
+
     def give_up(self, call: Request) -> None:
         """Stop tracking and retrying `call`. If it was already sent, it may still be applied."""
         self.pending.give_up(call)
@@ -219,6 +223,7 @@ class Dispatcher:
             return link.reason
         self.cluster_id = hello.cluster_id
         self._principal = hello.principal
+        self.allow_request_bytes(hello.request_bytes_max)
         if self.table is None and hello.table.partitions:
             self.table = self.table_type(hello.table)
         if self.table is None:

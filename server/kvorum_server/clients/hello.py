@@ -20,9 +20,10 @@ from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId
 class HelloCache:
     """Caches the cluster id, node identity and partition table that are sent to clients."""
 
-    def __init__(self, manager: ReplicaManager, name: str) -> None:
+    def __init__(self, manager: ReplicaManager, name: str, request_bytes_max: int) -> None:
         self._manager = manager
         self._name = name
+        self._request_bytes_max = request_bytes_max
         self._known: tuple[tuple[int, int], dict[GroupId, ReplicaId | None]] | None = None
         self.hello = ServerHello()
         self.refresh()
@@ -66,6 +67,7 @@ class HelloCache:
                 addresses=addresses.values(),
                 address=addresses.get(manager.identity, ""),
                 level=manager.directory.level,
+                request_bytes_max=self._request_bytes_max,
             )
         return True
 

@@ -154,9 +154,8 @@ class Gateway:
         )
         client = NodeClient(self._address, dial, identity, self._randomness, open_local)
         # The leader applies the exact limit, so that the result is the same at every node.
-        client.caller.dispatcher.request_bytes_max = (
-            self._node.config.request_bytes_max + 2 * REQUEST_MARGIN_BYTES
-        )
+        limit = self._node.config.request_bytes_max + 2 * REQUEST_MARGIN_BYTES
+        client.caller.dispatcher.allow_request_bytes(limit)
         return client
 
     def _open_local_stream(self, method: str, token: str) -> LocalStream:

@@ -146,7 +146,7 @@ class NodeCore:
         self._usable_bytes = self._volume_bytes = 0
         self._flush: int | None = None
         """The id of the storage engine flush that is waiting for free disk space, or None."""
-        self._hello = HelloCache(manager, config.name)
+        self._hello = HelloCache(manager, config.name, config.request_bytes_max)
         self.log_writer = LogWriter(
             wal=wal,
             claim_idle_ms=config.claim_idle_ms,

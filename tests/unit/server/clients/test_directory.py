@@ -59,7 +59,7 @@ def test_view_without_catalog_is_empty() -> None:
 def test_hello_and_table_version_change_with_leader() -> None:
     cluster = trio()
     _, second, third = cluster.machines
-    hello_cache = HelloCache(third.manager, "n3")
+    hello_cache = HelloCache(third.manager, "n3", 1000)
     before = hello_cache.hello
     assert [partition.leader for partition in before.table.partitions] == ["n1:7400"]
     assert not hello_cache.refresh()
@@ -74,7 +74,7 @@ def test_hello_and_table_version_change_with_leader() -> None:
 def test_hello_lists_replicas_of_group() -> None:
     cluster = trio()
     machine = cluster.machines[0]
-    hello_cache = HelloCache(machine.manager, "n1")
+    hello_cache = HelloCache(machine.manager, "n1", 1000)
     (partition,) = hello_cache.hello.table.partitions
     assert partition.replicas == ["n1:7400", "n2:7400", "n3:7400"]
     before = hello_cache.hello.table
@@ -86,7 +86,7 @@ def test_hello_lists_replicas_of_group() -> None:
 
 
 def test_node_without_cluster_has_empty_hello() -> None:
-    hello_cache = HelloCache(Machine(11).manager, "n1")
+    hello_cache = HelloCache(Machine(11).manager, "n1", 1000)
     assert not hello_cache.refresh()
     assert not hello_cache.hello.cluster_id
 

@@ -1,0 +1,98 @@
+"""etcd's API at the followers of a cluster."""
+
+import asyncio
+import contextlib
+import signal
+
+import grpc.aio
+import pytest
+
+from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.etcd.watch_progress import NO_WATCH
+from kvorum_server.gateway import statuses
+from tests.kit.cluster import running_cluster
+from tests.kit.etcd_stub import UNLIMITED, EtcdStub
+from tests.kit.etcd_watch import WatchClient
+from tests.kit.local_etcd_api import failure
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+
+
+@contextlib.asynccontextmanager
+async def at_follower(cluster):
+    leader = await cluster.leader()
+    node = next(one for one in cluster.nodes if one is not leader)
+    async with grpc.aio.insecure_channel(node.address, UNLIMITED) as channel:
+        yield node, EtcdStub(channel)
+
+
+async def test_serializable_read_includes_the_writes_that_its_node_acknowledged(cluster, kv):
+    async with at_follower(cluster) as (_, etcd):
+        for number in range(30):
+            value = b"%d" % number
+            revision = (await etcd.Put(pb.PutRequest(key=b"k", value=value))).header.revision
+            end = b"l" if number % 2 else b""
+            read = await etcd.Range(pb.RangeRequest(key=b"k", range_end=end, serializable=True))
+            assert (read.kvs[0].value, read.header.revision) == (value, revision)
+        for is_serializable in (True, False):
+            future = pb.RangeRequest(key=b"k", revision=revision + 9, serializable=is_serializable)
+            assert (await failure(etcd.Range(future)))[1] == statuses.FUTURE_REVISION.message
+
+
+async def test_read_only_txn_is_not_a_log_entry(cluster, kv):
+    await kv.put("k", "v")
+    leader, request = (
+        await cluster.leader(),
+        pb.TxnRequest(success=[{"request_range": {"key": b"k"}}]),
+    )
+    async with at_follower(cluster) as (_, etcd):
+        before = await cluster.applied(leader)
+        for _ in range(50):
+            assert (await etcd.Txn(request)).responses[0].response_range.kvs[0].value == b"v"
+        assert await cluster.applied(leader) - before < 50
+
+
+async def test_progress_is_not_older_than_the_start_of_a_watch(cluster, kv):
+    async with at_follower(cluster) as (_, etcd):
+        client = WatchClient(etcd)
+        await client.create(key=b"a")
+        for _ in range(20):
+            known = (await kv.put("b", "")).revision
+            await client.create(key=b"c", start_revision=known + 1)
+            await client.request_progress()
+            response = await client.read()
+            assert response.watch_id == NO_WATCH
+            assert response.header.revision >= known
+
+
+async def test_burst_of_large_puts_waits_for_admission(cluster, kv):
+    async with at_follower(cluster) as (_, etcd):
+        puts = [pb.PutRequest(key=b"k%d" % n, value=bytes(1 << 20)) for n in range(16)]
+        responses = await asyncio.gather(*map(etcd.Put, puts))
+        assert len({response.header.revision for response in responses}) == 16
+
+
+async def test_outage_ends_the_stream_instead_of_cancelling_watches(tmp_path):
+    """Relays share one connection, whose limit is lower than that of the node."""
+    options = ["--client-watches-max=3", "--watch-silence-ms-max=2000"]
+    async with (
+        running_cluster(tmp_path, options=options) as cluster,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        leader = await cluster.leader()
+        node = next(one for one in cluster.nodes if one is not leader)
+        clients = []
+        for _ in range(2):
+            separate = (*UNLIMITED, ("grpc.use_local_subchannel_pool", 1))
+            channel = await stack.enter_async_context(
+                grpc.aio.insecure_channel(node.address, separate)
+            )
+            clients.append(WatchClient(EtcdStub(channel)))
+            for key in (b"a", b"b", b"c"):
+                await clients[-1].create(key=key)
+        for other in cluster.nodes:
+            if other is not node:
+                other.signal(signal.SIGSTOP)
+                stack.callback(other.signal, signal.SIGCONT)
+        for client in clients:
+            assert (await failure(client.read()))[0] == "UNAVAILABLE"
