@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import io
+import json
 from collections import namedtuple
 
 import aiohttp
@@ -97,7 +98,9 @@ class Apis:
 
     async def etcd_json(self, write):
         _, path, request = etcd_request(write)
-        return await self._send("POST", f"/v3/{path}", json=MessageToDict(request))
+        return await self._send(
+            "POST", f"/v3/{path}", data=json.dumps(MessageToDict(request)).encode()
+        )
 
     async def rest(self, write):
         (key, value), *others = write.pairs
@@ -114,10 +117,10 @@ class Apis:
         path = f"/api/key?revision=0&key_base64={base64.urlsafe_b64encode(key).decode()}"
         return await self._send("PUT", path, data=value)
 
-    async def _send(self, method, path, *, data=None, json=None):
-        body = None if data is None else aiohttp.BytesIOPayload(io.BytesIO(data))
+    async def _send(self, method, path, *, data):
+        body = io.BytesIO(data)
         url = f"http://{self.address}{path}"
-        async with self.http.request(method, url, data=body, json=json) as response:
+        async with self.http.request(method, url, data=body) as response:
             assert response.status in (200, 204, 400, 413), await response.text()
             return response.ok
 

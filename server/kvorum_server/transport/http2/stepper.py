@@ -1,4 +1,4 @@
-"""Runs a coroutine without an asyncio task, which would cost a tenth of a short call.
+"""Runs a coroutine without an asyncio task, to save time in short calls.
 
 A stepped coroutine starts immediately, and resumes as soon as the ``Pending`` that it awaits is
 complete. It may also await futures. It has no current task and no context of its own, so it must

@@ -9,6 +9,7 @@ import pytest
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.etcd import api, context, errors, keyspace, kv, ranges, selection
+from kvorum_server.etcd.writes import count_operations
 from kvorum_server.gateway import statuses
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.local_etcd_api import failure, serving
@@ -277,3 +278,10 @@ def test_every_kv_method_but_range_stream_is_served():
     names = set(pb.DESCRIPTOR.services_by_name["KV"].methods_by_name)
     assert names - set(kv.KvService(Config(), reclaims=None).methods) == {"RangeStream"}
     assert api.streaming_of("etcdserverpb.KV/RangeStream") == (False, True)
+
+
+def test_txn_operation_limit_follows_the_option():
+    request = pb.TxnRequest(success=[get(key=b"k")] * 200)
+    assert count_operations(request, Config(transaction_operations_max=200)) == 200
+    with pytest.raises(errors.EtcdError, match="too many operations"):
+        count_operations(request, Config(transaction_operations_max=199))

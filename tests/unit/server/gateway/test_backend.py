@@ -16,8 +16,10 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
 from kvorum_proto.wire.stream import StreamBroken
+from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.config import Config
 from kvorum_server.events import Queried
+from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.local_requests import WAIT_SECONDS_MAX
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.requests import parse
@@ -144,6 +146,21 @@ async def test_concurrent_puts_share_log_entries_and_one_session(tmp_path: Path)
         assert (
             len(store.node.gateway._clients.get(None, None).caller.dispatcher.open_sessions()) == 1
         )
+
+
+@pytest.mark.parametrize(("level", "entries"), [(5, 1), (6, 0)])
+async def test_read_only_txn_is_a_query_from_level_6(tmp_path: Path, level, entries) -> None:
+    async with serving(tmp_path, initial_level=level) as store:
+        await store.put(b"k", b"v")
+        backend: Backend = store.node.gateway.backend(ANONYMOUS_CALLER)
+        batch, replica = wire.CommandBatch(), store.node.core.manager.replicas[1]
+        batch.submissions.add().txn.success.add().range.key = b"k"
+        assert is_read_only(batch.submissions[0].txn)
+        before = replica.applied[0]
+        for _ in range(20):
+            result = await backend.read_txn(1, batch, 30)
+            assert result.txn.results[0].range.items[0].value == b"v"
+        assert (replica.applied[0] - before) // 20 == entries
 
 
 async def test_txn_completes_reads_that_exceed_a_page(tmp_path: Path) -> None:
