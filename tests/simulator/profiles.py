@@ -124,6 +124,7 @@ def lingering_leaders(options: Options) -> Options:
         silence=0.0,
         isolate_every=300 * MILLISECOND,
         transfer_every=300 * MILLISECOND,
+        follower_reads=False,  # Readers must stay with the old leader.
         auth_toggle_every=0,
         safety=5 * SECOND,
         timeout=30 * MILLISECOND,
