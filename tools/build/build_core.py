@@ -48,6 +48,7 @@ MODULES = (
     *("gateway/requests", "gateway/subscription", "gateway/watch_call"),
     *("auth/auditor", "auth/authorizer", "auth/permission_checks", "auth/permissions"),
     *("etcd/context", "etcd/kv", "etcd/ranges", "etcd/lease", "etcd/spans"),
+    *("etcd/api", "etcd/renewals", "gateway/open_streams", "gateway/store"),
     *("etcd/keyspace", "etcd/selection", "etcd/writes"),
 )
 

@@ -12,6 +12,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context, EtcdMethod, batch_of, check_size, parse, unary
 from kvorum_server.etcd.errors import EtcdError
+from kvorum_server.etcd.renewals import Renewals
 from kvorum_server.gateway.statuses import LEASE_TTL_TOO_LARGE, TIMED_OUT
 
 TTL_SECONDS_MIN = 2
@@ -26,6 +27,7 @@ class LeaseService:
 
     def __init__(self, config: Config) -> None:
         self._config = config
+        self._renewals = Renewals(config.lease_keep_alives_max)
         self.methods: dict[str, EtcdMethod] = {
             "LeaseGrant": unary(etcd.LeaseGrantRequest, self.grant, is_stepped=True),
             "LeaseRevoke": unary(etcd.LeaseRevokeRequest, self.revoke, is_stepped=True),
@@ -73,7 +75,9 @@ class LeaseService:
                 check_size(message, backend)
                 leases.append(parse(etcd.LeaseKeepAliveRequest, message).ID)
                 if not exchange.has_message or len(leases) == self._config.lease_keep_alives_max:
-                    await _renew(context, leases)
+                    _respond(context, leases, await self._renewals.renew(context, leases))
+                    if not exchange.can_send(0):
+                        await exchange.wait_for_capacity(0)
                     leases = []
 
     async def _time_to_live(
@@ -111,18 +115,9 @@ class LeaseService:
             after = result.leases[-1].lease
 
 
-async def _renew(context: Context, leases: list[int]) -> None:
-    """Renew `leases` and send one response for each. A TTL of 0 means that the lease has ended."""
-    await context.start_call(0, urgent=True)
-    try:
-        command = batch_of(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
-        result = (await context.command(command, is_idempotent=True)).lease_keep_alive
-    finally:
-        context.end_call()
-    header = context.header()
-    for lease, ttl_ms in zip(leases, result.ttl_ms, strict=True):
-        response = etcd.LeaseKeepAliveResponse(
-            header=header, ID=lease, TTL=math.ceil(ttl_ms / 1000)
-        )
+def _respond(context: Context, leases: list[int], ttls_ms: list[int]) -> None:
+    response = etcd.LeaseKeepAliveResponse()
+    context.keyspace.fill_header(response.header)
+    for index, lease in enumerate(leases):
+        response.ID, response.TTL = lease, math.ceil(ttls_ms[index] / 1000)
         context.exchange.post(response.SerializeToString())
-    await context.exchange.wait_for_capacity(0)

@@ -1,10 +1,14 @@
 """etcd's Lease service on one node."""
 
 import asyncio
+from types import SimpleNamespace
 
 from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.etcd import renewals
+from kvorum_server.etcd.context import Context
 from kvorum_server.etcd.lease import TTL_SECONDS_MIN, UNKNOWN_TTL
 from kvorum_server.gateway import statuses
+from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.local_etcd_api import failure, serving
 
 
@@ -42,6 +46,19 @@ async def test_keep_alive_responds_to_every_renewal_in_order(tmp_path):
         leases = [7, 8, -1] * 20
         call = served.etcd.LeaseKeepAlive(pb.LeaseKeepAliveRequest(ID=one) for one in leases)
         assert [(one.ID, one.TTL) async for one in call] == [(7, 600), (8, 0), (-1, 0)] * 20
+
+
+async def test_combined_renewals_return_each_stream_its_own_ttl(tmp_path):
+    async with serving(tmp_path, lease_keep_alives_max=4) as served:
+        for lease in range(1, 11):
+            await served.etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600 + lease, ID=lease))
+        backend = served.node.gateway.backend(ANONYMOUS_CALLER)
+        context, combined = (
+            Context(SimpleNamespace(), backend, served.node.etcd.keyspace()),
+            renewals.Renewals(4),
+        )
+        ttls = await asyncio.gather(*(combined.renew(context, [n, 99]) for n in range(1, 11)))
+        assert ttls == [[(600 + lease) * 1000, 0] for lease in range(1, 11)]
 
 
 async def test_keep_alive_ends_when_the_node_stops(tmp_path):

@@ -1,0 +1,71 @@
+"""Combines the lease renewals of a user's streams into one command per event loop iteration."""
+
+import asyncio
+
+from kvorum import KvorumError, PermissionDenied
+from kvorum_server.etcd.context import Context, batch_of
+from kvorum_server.gateway.user_clients import key_of
+from kvorum_server.transport.http2.stepper import Pending
+
+
+class Renewal(Pending):
+    """The leases that one stream renews, and then their TTLs or the error."""
+
+    def __init__(self, leases: list[int]) -> None:
+        super().__init__()
+        self.leases = leases
+        self.ttls_ms: list[int] = []
+        self.error: KvorumError | None = None
+
+
+class Renewals:
+    """Renews leases. One command has at most `leases_max`."""
+
+    def __init__(self, leases_max: int) -> None:
+        self._leases_max = leases_max
+        self._open: dict[object, list[Renewal]] = {}
+        self._sizes: dict[object, int] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def renew(self, context: Context, leases: list[int]) -> list[int]:
+        """Renew `leases` and return their TTLs in milliseconds; 0 for a lease that has ended."""
+        key, renewal = (key_of(context.backend.identity), context.backend.origin), Renewal(leases)
+        size = self._sizes.get(key, 0) + len(leases)
+        if key not in self._open or size > self._leases_max:
+            self._open[key], size = [], len(leases)
+            shared = Context(context.exchange, context.backend, context.keyspace, False)
+            task = asyncio.create_task(self._send(key, shared, self._open[key]))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        self._open[key].append(renewal)
+        self._sizes[key] = size
+        await renewal
+        if isinstance(renewal.error, PermissionDenied):  # the cause may be another stream's lease
+            return await _renew(context, leases)
+        if renewal.error is not None:
+            raise renewal.error
+        return renewal.ttls_ms
+
+    async def _send(self, key: object, context: Context, renewals: list[Renewal]) -> None:
+        if self._open.get(key) is renewals:
+            del self._open[key], self._sizes[key]
+        ttls_ms: list[int] = []
+        error: KvorumError | None = None
+        try:
+            ttls_ms = await _renew(context, [lease for one in renewals for lease in one.leases])
+        except KvorumError as failure:
+            error = failure
+        start = 0
+        for renewal in renewals:
+            end = start + len(renewal.leases)
+            renewal.ttls_ms, renewal.error, start = ttls_ms[start:end], error, end
+            renewal.complete()
+
+
+async def _renew(context: Context, leases: list[int]) -> list[int]:
+    await context.start_call(0, urgent=True)
+    try:
+        batch = batch_of(lease_keep_alive={"leases": leases})
+        return (await context.command(batch, is_idempotent=True)).lease_keep_alive.ttl_ms[:]
+    finally:
+        context.end_call()
