@@ -231,7 +231,7 @@ MUTANTS = (
     Mutant(
         transactions.leave_scanned_ranges_unlocked,
         "Eswaran and others, 1976",
-        profiles.slow_responses,
+        profiles.slow_decisions,
         scenario="places",
     ),
     Mutant(
