@@ -546,7 +546,7 @@ class Leader:
         """Return whether a request of `follower` needs no round.
 
         The follower was in this term after its reads arrived, as a heartbeat response would prove.
-        That says nothing about later reads, so the request confirms only itself.
+        Later reads are not covered, so the request confirms only itself.
         """
         return has_quorum(self.core.log.configuration, (self.core.replica, follower))
 
