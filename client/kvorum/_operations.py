@@ -54,7 +54,8 @@ def as_bytes(value: Bytes, name: str) -> bytes:
     if isinstance(value, (str, bytes, bytearray, memoryview)):
         if len(value) > REQUEST_BYTES_CEILING:  # check before copying
             raise LimitExceeded(
-                f"{name} has {len(value)} bytes, above the request size limit; store less data"
+                f"{name} has {len(value)} bytes; the request size limit is {REQUEST_BYTES_MAX} "
+                f"by default, and at most {REQUEST_BYTES_CEILING}"
             )
         return value.encode() if isinstance(value, str) else bytes(value)
     raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; convert it first")

@@ -313,7 +313,10 @@ class Dispatcher:
                     )
                 arm = result.WhichOneof("result")
                 if arm == call.arm:
-                    served[call.route] = None
+                    if call.route not in served:
+                        served[call.route] = None
+                        # A node's promises resume their calls immediately, and those read this.
+                        call.route.term, call.route.revision = replies.term, replies.revision
                     promise = call.promise
                     if not promise.done():
                         promise.set_result(call.decode(result))
@@ -339,7 +342,6 @@ class Dispatcher:
                     route.leader = link.address
                     self._log.info("the leader of group %d is %s", route.group, link.address)
                 route.record_log_time(link, replies.log_time, now)
-                route.term, route.revision = replies.term, replies.revision
                 if route.opening is not None and route.opening.promise.done():
                     self._session_opened(route)
 

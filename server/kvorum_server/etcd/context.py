@@ -101,7 +101,8 @@ class Context:
         """Run `query` in `group`, by default the partition of etcd's keys."""
         group = self.keyspace.group if group is None else group
         result = await self.backend.query(group, query, self.timeout())
-        self._observe_leader()
+        if not query.any_replica:
+            self._observe_leader()
         return result
 
     async def command(

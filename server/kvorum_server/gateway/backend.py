@@ -198,9 +198,10 @@ class Backend:
 
     def leader_route(self, group: int) -> Route | None:
         """Return the route with the last term and revision that the leader of `group` has reported
-        to this user, or None if this node has its own replica.
+        to this user, or None if this node is the leader.
         """
-        if group in self._manager.replicas:
+        replica = self._manager.replicas.get(group)
+        if replica is not None and replica.is_leader:
             return None
         return self.client().caller.dispatcher.route(group)
 
@@ -274,7 +275,7 @@ class Backend:
         return self.limits.scans.hold(self.connection, self.limited_user())
 
     def limited_user(self) -> Identity | None:
-        """Return the user to whom per-user limits apply, or None for an administrator."""
+        """Return the identity for per-user limits, or None for an administrator."""
         identity = self.identity
         return (
             None if identity is None or self._shared.guard.is_administrator(identity) else identity

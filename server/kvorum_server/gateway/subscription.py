@@ -14,10 +14,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol, cast
 
 from kvorum import Busy, KvorumError, LimitExceeded, TooStale, Unavailable
+from kvorum._core.results import DONE
 from kvorum._core.watch_registry import QUIET_SECONDS, RETRYABLE_CODES
 from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
-from kvorum_proto.command_pb2 import BUSY
+from kvorum_proto.command_pb2 import BUSY, Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.watch_streams import WatchStreams
@@ -183,6 +184,10 @@ class Relay:
 
     def __init__(self, caller: Caller, create: WatchCreate, wake: Callable[[], None]) -> None:
         self._pump = caller.connections.watch_pump()
+        dispatcher = caller.dispatcher
+        if dispatcher.table is None and not dispatcher.contact.has_work():
+            # A client whose requests were all served locally does not know the other nodes yet.
+            caller.query_and_forget(dispatcher.contact, Query(), DONE)
         self._registry = caller.connections.watches
         self._reader = self._registry.begin([create], self._pump.loop.time())
         self._reader.event_of = lambda message: cast(Any, message)  # keep the messages as they are
