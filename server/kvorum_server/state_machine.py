@@ -17,8 +17,11 @@ from kvorum_proto.command_pb2 import CommandBatch, Error, Query, Result, Submiss
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.types import FEATURE_LEVEL, Entry, GroupId
 
-HASH_FORMAT = 1
-"""Version of the state hash (see ``state_hash.py``). Increment it if the rows or method change."""
+HASH_FORMAT = 2
+"""Version of the state hash (see ``state_hash.py``). Increment it if the rows or method change.
+
+Format 2 adds the value table, which is empty below feature level 6. One method computes both.
+"""
 
 
 CATALOG_COMMANDS = frozenset(

@@ -19,7 +19,7 @@ import pytest
 import kvorum
 from kvorum import AsyncClient, GroupStatus, Item, Transport, Unavailable
 from kvorum_cli.exits import Exit
-from kvorum_server.kv.large_values import LARGE_VALUES_LEVEL
+from kvorum_server.storage.rows import ROWS_FORMAT
 from kvorum_server.types import FEATURE_LEVEL
 from tests.integration import upgrade_load
 from tests.integration.history import History, working
@@ -302,16 +302,13 @@ class Operator:
         assert re.search(rf"n\d supports level {level} only", error)
 
 
-async def expect_old_release_to_exit(node: NodeProcess, release: Release, old: Path) -> None:
+async def expect_old_release_to_exit(node: NodeProcess, old: Path) -> None:
     offset = len(node.log)
     node.modules = old
     node.start()
     assert await asyncio.to_thread(node.wait) == 1, node.log[offset:]
     last_line = node.log[offset:].splitlines()[-1]
-    if release.level < LARGE_VALUES_LEVEL:
-        reason = r"the state in space \d+ has format 2, .*upgrade"
-    else:
-        reason = rf".*level {FEATURE_LEVEL}.*upgrade.*"
+    reason = rf".*state.* has format {ROWS_FORMAT}, .*upgrade.*"
     assert re.fullmatch(f"kvorum-server: {reason}", last_line)
     assert not list(node.data.glob("quarantine-*"))
     node.modules = None
@@ -379,7 +376,7 @@ async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
             await operator.verify()  # also ensures that every replica has the new rows
             node = cluster.nodes[1]
             await operator.stop(node)
-            await expect_old_release_to_exit(node, release, old)
+            await expect_old_release_to_exit(node, old)
             await operator.start_from_snapshots(node, None)
             await operator.lead(node)
             await archive.check()
@@ -393,7 +390,6 @@ async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup
     """After the feature level is raised, the old release must refuse to start on the node's data.
 
     The test kills the other nodes first, so that the refusal cannot be caused by new log entries.
-    A release with the current row format exits only at the next entry.
     """
     backup = tmp_path / "before.kvb"
     cluster = Cluster(tmp_path)
@@ -421,11 +417,7 @@ async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup
             for other in cluster.nodes[1:]:
                 other.kill()
             await operator.stop(node)
-            if release.level >= LARGE_VALUES_LEVEL:
-                for other in cluster.nodes[1:]:
-                    other.start()
-                await kv.put("next", "entry")
-            await expect_old_release_to_exit(node, release, old)
+            await expect_old_release_to_exit(node, old)
             cluster.start()
             await operator.wait_until_healthy()
             await operator.verify()

@@ -37,6 +37,7 @@ class Changes:
     """
 
     __slots__ = (
+        "_current_prefix",
         "_engine",
         "_event_end",
         "_event_prefix",
@@ -44,12 +45,15 @@ class Changes:
         "_recent_from",
         "_versions",
         "oldest_revision",
+        "values",
     )
 
     def __init__(self, versions: Versions, history: History, engine: Engine) -> None:
         self._versions = versions
         self._history = history
         self._engine = engine
+        self.values = versions.values(engine)
+        self._current_prefix = table_prefix(versions.space, Table.CURRENT)
         self._event_prefix = table_prefix(versions.space, Table.EVENT)
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
@@ -111,7 +115,7 @@ class Changes:
             else:
                 number += 1
             if (revision, number) >= position:
-                yield (revision, number), key, version, superseded
+                yield (revision, number), key, version, abs(superseded)
 
     def _read(self, position: Position) -> Iterator[tuple[int, bytes, bytes]]:
         recent = self._versions.recent
@@ -124,6 +128,10 @@ class Changes:
         for _, row in self._engine.scan(start, self._event_end):
             yield from events(row)
 
+    def complete(self, key: bytes, version: bytes) -> bytes:
+        """Return the `version` of an event with its value, which may be stored apart."""
+        return self.values.complete(self._current_prefix + escape(key), version)
+
     def before(self, change: Change) -> bytes | None:
         """Return the stored version of a key as it was just before the watch event `change`. Return
         None if the key did not exist or that version has been compacted.
@@ -134,5 +142,5 @@ class Changes:
         recent = self._versions.replaced.get((escape(key), position[0]))
         # Release 0.2.0 admitted txns that put a key and then deleted it in the same revision.
         if recent is not None and mod_revision(recent) < position[0]:
-            return recent
+            return self.complete(key, recent)
         return self._history.version_at(self._engine, key, position[0] - 1)

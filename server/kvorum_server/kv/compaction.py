@@ -13,6 +13,7 @@ C. It does delete the old values that were overwritten or deleted at C.
 from collections import deque
 
 from kvorum_server.config import KIB, Config
+from kvorum_server.kv.large_values import is_reference, value_row_key
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,
@@ -77,12 +78,14 @@ class Cleaner:
         "_history_prefix",
         "_last_kept",
         "_overlay",
+        "_space",
         "copy_bytes_max",
         "visited_revision",
     )
 
     def __init__(self, space: int, overlay: Overlay) -> None:
         self._overlay = overlay
+        self._space = space
         self._event_prefix = table_prefix(space, Table.EVENT)
         self._history_prefix = table_prefix(space, Table.HISTORY)
         self._cursor_key = table_prefix(space, Table.META) + CLEARED
@@ -157,11 +160,16 @@ class Cleaner:
         overlay = self._overlay
         found = events(row)
         for previous, key, version in found:
-            versions_prefix = self._history_prefix + escape(key)
+            escaped = escape(key)
+            versions_prefix = self._history_prefix + escaped
             if previous:
                 # Delete the version that this event replaced. Reads at `compacted_revision` or
                 # later see a newer version.
-                overlay.delete(versions_prefix + REVISION.pack(previous))
+                overlay.delete(versions_prefix + REVISION.pack(abs(previous)))
+            if previous < 0:
+                overlay.delete(value_row_key(self._space, -previous, escaped))
+            if is_reference(version):
+                continue  # its history row never points to the event
             history_key = versions_prefix + REVISION.pack(mod_revision(version))
             if is_tombstone(version):
                 # The deletion marker is not needed, because no older version of the key remains.

@@ -16,14 +16,17 @@ from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, 
 from kvorum_server.kv.large_values import (
     LARGE_VALUES_LEVEL,
     LARGE_VERSION_BYTES,
+    REFERENCE_CHUNK,
     SUMMARY_BYTES,
     large_key,
+    value_row_key,
     with_value,
 )
 from kvorum_server.kv.mvcc import FIRST_REVISION
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
 from kvorum_server.storage.engine import EngineSnapshot
 from kvorum_server.storage.rows import (
+    FORMAT_3_LEVEL,
     PREFIX_BYTES,
     MetaRow,
     Table,
@@ -208,7 +211,12 @@ def restored_items(
         escaped = escape(key)
         head = VERSION.pack(create_revision, mod_revision, version, lease, 0, 0)
         row = head + value
-        if len(row) >= LARGE_VERSION_BYTES and level >= LARGE_VALUES_LEVEL:
+        if len(row) >= LARGE_VERSION_BYTES and level >= FORMAT_3_LEVEL:
+            rows[value_row_key(space, mod_revision, escaped)] = value
+            row = VERSION.pack(
+                create_revision, mod_revision, version, lease, REFERENCE_CHUNK, len(value)
+            )
+        elif len(row) >= LARGE_VERSION_BYTES and level >= LARGE_VALUES_LEVEL:
             rows[large_key(space, prefix + escaped)] = row
             row = head[:SUMMARY_BYTES]
         rows[prefix + escaped] = row

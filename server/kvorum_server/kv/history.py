@@ -86,7 +86,8 @@ class History:
         newest = self._newest(view, escaped, revision)
         if newest is None:
             return None
-        return self._resolve(view, escaped, *newest, pending)
+        past = self._resolve(view, escaped, *newest, pending)
+        return None if past is None else with_value(view, self.space, current_key, past)
 
     def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
         """Yield the current rows that the range of `query` had at ``query.revision``. A version

@@ -34,7 +34,7 @@ class Intents:
             locks.check_read_range(b"", TO_THE_END)
         for read in part.reads:
             locks.check_read(read.key)
-            version = versions.get(read.key)
+            version = versions.head(read.key)
             if (0 if version is None else mod_revision(version)) != read.mod_revision:
                 raise _conflict("a key")
         for scan in part.scans:
@@ -79,7 +79,7 @@ class Intents:
         # lease.
         keys = [read.key for read in part.reads]
         keys += [write.increment.key for write in part.writes if write.HasField("increment")]
-        versions = [version for version in map(self._versions.get, keys) if version is not None]
+        versions = [version for version in map(self._versions.head, keys) if version is not None]
         for scan in part.scans:
             rows = self._versions.scan(scan.key, scan.range_end, values=False)
             versions += [version for _, version in rows]
@@ -127,7 +127,7 @@ class Intents:
             # A put detaches the key from its lease. An increment must keep the lease, so `_intent`
             # has converted it to a put with `ignore_lease`.
             if put.ignore_lease:
-                present = versions.get(put.key)
+                present = versions.head(put.key)
                 lease = 0 if present is None else lease_of(present)
             versions.put(put.key, put.value, lease)
 

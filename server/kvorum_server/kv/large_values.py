@@ -1,18 +1,21 @@
-"""Stores large values apart from their keys, so that counting and listing keys does not read them.
+"""Stores values of 1 KiB or more apart from their keys. The layout depends on the feature level of
+the entry that wrote the value, and a key changes its layout only when it is written again.
 
-Normally a key's value and metadata are stored in one row of the table named *current*. From feature
-level 5 (the cluster-wide format version), a large value and its metadata are stored in a second
-table, named *large*. The row in the current table then holds only a *summary*: the key's create
-revision, mod revision, version counter and lease id.
+* From level 6, the value is stored once, in the *value* table, under its mod revision and key. The
+  current, history and event rows hold a *reference*: a version header with ``REFERENCE_CHUNK`` and
+  the value's length in place of the event's position. The row is never modified, and is deleted
+  when the revision that replaced it is compacted.
+* At level 5, the *large* table holds the current version, and the current row holds a *summary*,
+  which is recognized by its length. The event has a second copy of the value.
+* Below level 5, the value is stored like a small one.
 
-A summary is shorter than any row with complete metadata, so it is recognized by its length.
-
-A large value that was written below level 5 stays in the current table until its key is written
-again.
+A reference followed by its value is a complete version. That form exists only in memory.
 """
 
+from typing import Final
+
 from kvorum_server.kv.cache import RowCache
-from kvorum_server.kv.rows import SUMMARY, VERSION
+from kvorum_server.kv.rows import REVISION, SUMMARY, VERSION, mod_revision
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
@@ -26,13 +29,34 @@ LARGE_VALUES_LEVEL = 5
 """The first cluster-wide format version in which large values are stored apart from their keys."""
 
 LARGE_VERSION_BYTES = VERSION.size + 1024
-"""The size in bytes, including metadata, from which a value is stored in the table for large
-values.
+"""The size, including the header, from which a version is large. Replicas must agree on it."""
 
-Replicas must agree on this threshold, so it cannot change.
-"""
+SUMMARY_BYTES: Final = SUMMARY.size
+REFERENCE_BYTES: Final = VERSION.size
 
-SUMMARY_BYTES = SUMMARY.size
+REFERENCE_CHUNK: Final = 0xFFFF
+"""The chunk number that marks a reference. The events of one entry never fill that many chunks."""
+
+
+def has_value_row(version: bytes) -> bool:
+    """Return whether `version` is a reference, with or without its value."""
+    return len(version) >= REFERENCE_BYTES and version[32] == 0xFF and version[33] == 0xFF
+
+
+def is_reference(version: bytes) -> bool:
+    """Return whether `version` is a reference without its value."""
+    return len(version) == REFERENCE_BYTES and has_value_row(version)
+
+
+def value_bytes(reference: bytes) -> int:
+    """Return the length of the value that `reference` refers to."""
+    size: int = VERSION.unpack_from(reference)[5]
+    return size
+
+
+def value_row_key(space: int, revision: int, escaped: bytes) -> bytes:
+    """Return the key in the value table for the user key `escaped`, written at `revision`."""
+    return table_prefix(space, Table.VALUE) + REVISION.pack(revision) + escaped
 
 
 def large_key(space: int, current_key: bytes) -> bytes:
@@ -47,6 +71,8 @@ def large_key(space: int, current_key: bytes) -> bytes:
 
 def value_key(space: int, current_key: bytes, row: bytes) -> bytes | None:
     """Return the key of the row that holds the value of `row`, or None if `row` is complete."""
+    if is_reference(row):
+        return value_row_key(space, mod_revision(row), current_key[PREFIX_BYTES:])
     return large_key(space, current_key) if len(row) == SUMMARY_BYTES else None
 
 
@@ -56,6 +82,8 @@ def with_value(view: RowSource, space: int, current_key: bytes, row: bytes) -> b
     if key is None:
         return row
     version = view.get(key)
+    if version is not None and is_reference(row):
+        version = row + version if len(version) == value_bytes(row) else None
     if version is None or not version.startswith(row):
         raise DamagedRows(
             space,
@@ -81,10 +109,10 @@ class Values:
 
     def complete(self, current_key: bytes, row: bytes) -> bytes:
         """Return the complete version for `row`, which need not be the key's newest."""
-        if len(row) != SUMMARY_BYTES:
+        if len(row) != SUMMARY_BYTES and not is_reference(row):
             return row
         cached = self._cache.peek(current_key)
-        if cached is not None and cached.startswith(row):
+        if cached is not None and len(cached) > len(row) and cached.startswith(row):
             return cached
         self.reads += 1
         return with_value(self._view, self._space, current_key, row)

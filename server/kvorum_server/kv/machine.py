@@ -456,7 +456,7 @@ class KvMachine:
 
         The command has no effect if it asks for a hash format that this release does not support.
         """
-        self.hash_due = command.format == HASH_FORMAT
+        self.hash_due = 0 < command.format <= HASH_FORMAT
         result = Result()
         result.done.SetInParent()
         return result.SerializeToString()

@@ -15,9 +15,13 @@ from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.large_values import (
     LARGE_VALUES_LEVEL,
     LARGE_VERSION_BYTES,
+    REFERENCE_BYTES,
+    REFERENCE_CHUNK,
     SUMMARY_BYTES,
     Values,
+    is_reference,
     large_key,
+    value_row_key,
     with_value,
 )
 from kvorum_server.kv.lease import LeaseTable
@@ -38,6 +42,7 @@ from kvorum_server.kv.rows import (
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
+    FORMAT_3_LEVEL,
     PREFIX_BYTES,
     DamagedRows,
     Table,
@@ -131,7 +136,7 @@ class Versions:
         self.added = 0
         """The net number of user keys added since this object was created."""
         self.superseded_bytes = 0
-        """The total size of the versions overwritten or deleted since this object was created."""
+        """The stored size of the versions overwritten or deleted since this object was created."""
         self.deletion_bytes = 0
         """The total size that deletes have added to the history since this object was created."""
         self.recent: list[list[bytes]] | None = None
@@ -198,7 +203,7 @@ class Versions:
         """
         if not self._changed:
             return False
-        current = self.get(key)
+        current = self.head(key)
         if current is not None:
             return mod_revision(current) > self.revision
         tombstone = self._history_prefix + escape(key) + REVISION.pack(self.revision + 1)
@@ -237,6 +242,15 @@ class Versions:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the current version of `key`, or None if the key does not exist."""
+        row_key = self._current_prefix + escape(key)
+        version = self._current(row_key)
+        if version is not None and is_reference(version):
+            version = with_value(self._overlay, self.space, row_key, version)
+            self._cache.put(row_key, version)
+        return version
+
+    def head(self, key: bytes) -> bytes | None:
+        """Like ``get``, but only the header of the result may be used. The value is not read."""
         return self._current(self._current_prefix + escape(key))
 
     def _current(self, row_key: bytes) -> bytes | None:
@@ -244,7 +258,8 @@ class Versions:
         if version is NOT_CACHED:
             version = self._overlay.get(row_key)
             if version is not None:
-                version = with_value(self._overlay, self.space, row_key, version)
+                if len(version) == SUMMARY_BYTES:  # a summary lacks the position of its event
+                    version = with_value(self._overlay, self.space, row_key, version)
                 self._cache.put(row_key, version)
         return version
 
@@ -284,8 +299,8 @@ class Versions:
 
     # --- Writing ---
 
-    def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
-        """Set `key` and return the replaced version, if any."""
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
+        """Set `key`."""
         escaped = escape(key)
         current = self._current_prefix + escaped
         old = self._current(current)
@@ -296,41 +311,48 @@ class Versions:
             self.added += key >= FIRST_KEY
         else:
             create_revision, previous, number, old_lease, chunk, offset = VERSION.unpack_from(old)
-            self._supersede(escaped, old, previous, revision, chunk, offset)
+            old = self._supersede(escaped, old, previous, revision, chunk, offset)
+            if chunk == REFERENCE_CHUNK:
+                previous = -previous
             number += 1
         if lease != old_lease:
             self._leases.move(escaped, old_lease, lease)
-        version = self._record(key, value, previous, create_revision, number, lease)
+        if len(value) + REFERENCE_BYTES >= LARGE_VERSION_BYTES and self._level >= FORMAT_3_LEVEL:
+            self._write(value_row_key(self.space, revision, escaped), None, value)
+            version = self._record(key, b"", previous, create_revision, number, lease, len(value))
+            self._cache.put(current, version + value)
+        else:
+            version = self._record(key, value, previous, create_revision, number, lease)
+            self._cache.put(current, version)
         self._set_current(current, old, version)
-        return old
 
-    def delete(self, key: bytes) -> bytes | None:
-        """Delete `key` and return its version. Return None and do nothing if it is absent."""
+    def delete(self, key: bytes) -> bool:
+        """Delete `key`. Return False and do nothing if it is absent."""
         escaped = escape(key)
         current = self._current_prefix + escaped
         old = self._current(current)
         if old is None:
-            return None
+            return False
         self.added -= key >= FIRST_KEY
         _, previous, _, lease, chunk, offset = VERSION.unpack_from(old)
         if lease:
             self._leases.move(escaped, lease, 0)
         revision = self.revision + 1
         assert previous <= revision, "the deleted version is from a future revision"
-        self._supersede(escaped, old, previous, revision, chunk, offset)
+        old = self._supersede(escaped, old, previous, revision, chunk, offset)
         copied = len(old) if previous <= self.compacted_revision else 0
         self.deletion_bytes += DELETION_BYTES + 3 * len(key) + copied
-        self._record(key, b"", previous, 0, 0, 0)
+        self._record(key, b"", -previous if chunk == REFERENCE_CHUNK else previous, 0, 0, 0)
         tombstone = self._history_prefix + escaped + REVISION.pack(revision)
+        self._cache.put(current, None)
         self._set_current(current, old, None)
         self._write(tombstone, None, TOMBSTONE)
-        return old
+        return True
 
     def _set_current(self, row_key: bytes, old: bytes | None, version: bytes | None) -> None:
         """Store `version` as a key's newest version in place of `old`, or delete the key if
         `version` is None. `row_key` is the key's storage key.
         """
-        self._cache.put(row_key, version)
         old_large = None
         if old is not None and len(old) >= LARGE_VERSION_BYTES:
             # The size does not show where `old` is stored, because it may predate level 5.
@@ -367,9 +389,11 @@ class Versions:
         create_revision: int,
         number: int,
         lease: int,
+        referenced_bytes: int = 0,
     ) -> bytes:
         """Add a watch event for a write to `key` by the log entry that is being applied. Return the
-        bytes to store for the key: its metadata followed by `value`.
+        bytes to store for the key: its metadata followed by `value`, or a reference to a value of
+        `referenced_bytes`.
         """
         size = EVENT.size + len(key) + VERSION.size + len(value)
         parts = self._chunks[-1]
@@ -377,8 +401,10 @@ class Versions:
             parts = []
             self._chunks.append(parts)
             self._offset = EVENT_ROW.size
-        chunk = len(self._chunks) - 1
-        head = VERSION.pack(create_revision, self.revision + 1, number, lease, chunk, self._offset)
+        chunk, offset = len(self._chunks) - 1, self._offset
+        if referenced_bytes:
+            chunk, offset = REFERENCE_CHUNK, referenced_bytes
+        head = VERSION.pack(create_revision, self.revision + 1, number, lease, chunk, offset)
         version = head + value
         parts += (EVENT.pack(previous, len(key), len(version)), key, version)
         self._offset += size
@@ -387,16 +413,18 @@ class Versions:
 
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
-    ) -> None:
+    ) -> bytes:
         """Save the previous value of a key that is overwritten or deleted at `revision`, so that
-        reads at earlier revisions can find it.
+        reads at earlier revisions can find it. Return `old` in its stored form.
 
         `old` holds that value and its metadata, and `mod` is the revision that wrote it. `escaped`
         is the key in its storage encoding.
         """
-        self.superseded_bytes += len(old)
         if self.recent is not None:
             self.replaced[escaped, revision] = old
+        if chunk == REFERENCE_CHUNK:
+            old = old[:REFERENCE_BYTES]  # results must not depend on whether the value is cached
+        self.superseded_bytes += len(old)
         # The old version moves from the table of current values to the history table. The caller
         # overwrites or deletes the key's current row, so a version is never in both tables.
         row_key = self._history_prefix + escaped + REVISION.pack(mod)
@@ -404,10 +432,11 @@ class Versions:
         # normally enough. Compaction copies the value into this row before it deletes that event.
         # If `mod` is already compacted, store a copy now. Do not check whether the event still
         # exists: each replica deletes events at its own pace.
-        if mod <= self.compacted_revision:
+        if mod <= self.compacted_revision or chunk == REFERENCE_CHUNK:
             self._write(row_key, None, INLINE + old)
         else:
             self._write(row_key, None, POINTER.pack(HistoryKind.POINTER, revision, chunk, offset))
+        return old
 
 
 def fill_item(

@@ -81,7 +81,7 @@ class Operations:
             result.put.key = key
         if self._locks.held:
             self._locks.check_write(key)
-        present = versions.get(key)
+        present = versions.get(key) if put.previous or put.ignore_value else versions.head(key)
         if present is None and (put.ignore_value or put.ignore_lease):
             raise Rejection(
                 ErrorCode.KEY_NOT_FOUND,
@@ -132,7 +132,7 @@ class Operations:
             if present is not None:
                 _spend(budget, present)
                 fill_item(result.delete.previous, delete.key, present)
-        result.delete.deleted = versions.delete(delete.key) is not None
+        result.delete.deleted = versions.delete(delete.key)
         result.delete.revision = versions.revision_so_far
 
     def delete_range(

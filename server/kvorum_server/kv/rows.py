@@ -5,6 +5,7 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
 
     current   escaped key             -> version | summary
     large     escaped key             -> version
+    value     revision, escaped key   -> value
     history   escaped key, revision   -> pointer | inline version | tombstone
     event     last revision, chunk    -> stamp, then (previous, key, version)*
     session   session, entry index    -> stamp, acknowledged_below, (sequence, result)*, owner?
@@ -24,14 +25,14 @@ Terms in this list:
 * An *entry* is a Raft log entry, and a *stamp* is its timestamp in milliseconds. *Last revision*
   is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
-  value that the change replaced.
+  value that the change replaced. It is negated if that value has a row in the value table.
 * A *chunk* is one row of the event table. The events of one entry are packed into one or more
   numbered chunks.
 * A *version* is a header followed by a key's value. The header holds the create and mod revisions,
   the key's write counter (etcd's ``version`` field), the lease id, and the chunk number and offset
   of the event that wrote the value.
-* A *summary* holds only the first four fields of that header. If a value is large, the current
-  table holds a summary, and the large table holds the version (see ``large_values``).
+* A *summary* holds only the first four fields of that header. Large values are replaced by a
+  summary or, in any version, by a *reference* to the value table (see ``large_values``).
 * An *owner* is the id of the user that created a session or lease. It is absent if there was no
   authenticated user.
 * *acknowledged_below* is the sequence number below which a session's client has received all
@@ -49,7 +50,7 @@ Terms in this list:
 A current row and its event contain identical copies of the version. A delete creates an event with
 write counter 0 and no value.
 
-A value is stored at most twice: as the current version and in its event. When the value is
+A small value is stored twice: as the current version and in its event. When the value is
 replaced, its history row normally holds only a *pointer*: the chunk and offset of that event, and
 the revision that replaced the value.
 

@@ -177,10 +177,13 @@ class TxnExecution:
                 legacy_message="a compare has no target or an unknown relation",
             )
         self._operations.check_compare(compare)
-        if not compare.range_end:
-            return _compare(compare, self._versions.get(compare.key))
-        empty = True
         values = compare.WhichOneof("target") == "value"
+        if not compare.range_end:
+            key = compare.key
+            return _compare(
+                compare, self._versions.get(key) if values else self._versions.head(key)
+            )
+        empty = True
         for _, version in self._versions.scan(compare.key, compare.range_end, values=values):
             if self._budget.keys_left == 0:
                 raise Rejection(

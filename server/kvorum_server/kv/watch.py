@@ -28,6 +28,9 @@ EFFORT_BYTES = 256
 these units to limit how long one call runs.
 """
 
+READ_EFFORT = 16
+"""The work of reading an uncached large value, which may wait for the disk."""
+
 JOINED_BYTES_MAX = 512 * 1024
 """The maximum number of bytes of events that are joined into one message to a watch. A larger event
 gets its own message.
@@ -166,6 +169,9 @@ class WatchGroup:
             encoded = encodings.get(watch_filter.previous)
             if encoded is None:
                 event = WatchEvent()
+                reads = changes.values.reads
+                version = changes.complete(key, version)
+                effort += (changes.values.reads - reads) * READ_EFFORT
                 fill_item(event.item, key, version)
                 old = changes.before(change) if watch_filter.previous else None
                 if old is not None:

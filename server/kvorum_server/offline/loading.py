@@ -198,7 +198,11 @@ class BackupLoader:
             self._flush(engine)
 
     def _write(self, engine: RocksEngine, rows: dict[bytes, bytes | None]) -> None:
-        large = {key: rows.pop(key) for key in list(rows) if key[SPACE_BYTES] == Table.LARGE}
+        large = {
+            key: rows.pop(key)
+            for key in list(rows)
+            if key[SPACE_BYTES] in (Table.LARGE, Table.VALUE)
+        }
         if not large and not self._small_rows:
             engine.write(rows)
             return

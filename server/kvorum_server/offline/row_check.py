@@ -11,6 +11,7 @@ of their data.
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterator
+from itertools import groupby
 from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
@@ -31,7 +32,13 @@ from kvorum_proto.command_pb2 import (
     Role,
     User,
 )
-from kvorum_server.kv.large_values import SUMMARY_BYTES, large_key
+from kvorum_server.kv.large_values import (
+    SUMMARY_BYTES,
+    is_reference,
+    large_key,
+    value_bytes,
+    value_row_key,
+)
 from kvorum_server.kv.request_ids import DIGEST_BYTES
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
@@ -137,6 +144,7 @@ class RowCheck:
         self._checks: dict[Table, Callable[[bytes, bytes], None]] = {
             Table.CURRENT: self._current,
             Table.LARGE: self._large,
+            Table.VALUE: self._value,
             Table.HISTORY: self._history,
             Table.EVENT: self._event,
             Table.SESSION: self._session,
@@ -261,8 +269,31 @@ class RowCheck:
                 f"the stored key is attached to lease {lease}, but is missing from that lease's "
                 "list of keys"
             )
-        if mod > meta.compacted_revision:
+        if is_reference(version):
+            self._check_reference(rest, version)
+        elif mod > meta.compacted_revision:
             self._unmatched += 1
+
+    def _check_reference(self, escaped: bytes, reference: bytes) -> None:
+        revision = mod_revision(reference)
+        value = self._engine.get(value_row_key(self._space, revision, escaped))
+        if value is None or len(value) != value_bytes(reference):
+            raise InvalidRow(
+                f"the database is corrupt: the value of key {unescape(escaped)!r} at revision "
+                f"{revision} is missing or has the wrong length"
+            )
+        if revision > self._meta_row().compacted_revision:
+            self._unmatched += 1
+
+    def _value(self, rest: bytes, _: bytes) -> None:
+        revision, escaped = rest[: REVISION.size], rest[REVISION.size :]
+        version = self._engine.get(self._current_prefix + escaped) or b""
+        if version[REVISION.size : 2 * REVISION.size] != revision:
+            version = (self._engine.get(self._history_prefix + escaped + revision) or b"")[1:]
+        if not is_reference(version):
+            raise InvalidRow(
+                "the database is corrupt: found a large value that belongs to no version of a key"
+            )
 
     def _large(self, rest: bytes, version: bytes) -> None:
         if self._engine.get(self._current_prefix + rest) != version[:SUMMARY_BYTES]:
@@ -289,7 +320,11 @@ class RowCheck:
         _, mod, _, _, chunk, offset = VERSION.unpack_from(version)
         if mod <= self._meta_row().compacted_revision:
             return
-        if self._event_at(mod, chunk, offset) != (rest, version):
+        if is_reference(version):
+            is_found = self._has_event(rest, version)
+        else:
+            is_found = self._event_at(mod, chunk, offset) == (rest, version)
+        if not is_found:
             raise InvalidRow(
                 "the database is corrupt: a stored key was last modified at revision "
                 f"{mod}, but the change event of that revision is missing or has a different key "
@@ -321,6 +356,8 @@ class RowCheck:
                         f"stored under revision {revision}, but its data has revision "
                         f"{mod_revision(row[1:])}"
                     )
+                if is_reference(row[1:]):
+                    self._check_reference(escaped, row[1:])
             case HistoryKind.TOMBSTONE:
                 if len(row) != 1:
                     raise InvalidRow(
@@ -336,6 +373,12 @@ class RowCheck:
 
     def _event_of_pointer(self, rest: bytes, row: bytes) -> None:
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
+        is_compacted = revision <= self._meta_row().compacted_revision
+        if is_reference(row[1:]) and not (is_compacted or self._has_event(escaped, row[1:])):
+            raise InvalidRow(
+                f"the database is corrupt: the change event of key {unescape(escaped)!r} at "
+                f"revision {revision} is missing"
+            )
         if row[0] != HistoryKind.POINTER:
             return
         _, superseding, chunk, offset = POINTER.unpack(row)
@@ -378,15 +421,15 @@ class RowCheck:
             return
         for offset, (previous, key, version) in _events(row):
             revision = mod_revision(version)
-            if not previous < revision <= last_revision:
+            if not abs(previous) < revision <= last_revision:
                 raise InvalidRow(
                     f"the database is corrupt: a change event of key {key!r} has revision "
-                    f"{revision}, but its revision must be greater than {previous} (the key's "
+                    f"{revision}, but its revision must be greater than {abs(previous)} (its "
                     f"previous revision) and at most {last_revision} (the last revision of the log "
                     "entry that wrote the event)"
                 )
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
-            if (own_chunk, own_offset) != (chunk, offset):
+            if (own_chunk, own_offset) != (chunk, offset) and not is_reference(version):
                 raise InvalidRow(
                     f"the database is corrupt: the change event of revision {revision} is stored "
                     f"in chunk {chunk} at byte {offset}, but its header specifies chunk "
@@ -415,7 +458,8 @@ class RowCheck:
                 f"{unescape(escaped)!r}, but that version of the key is missing from storage"
             )
         place = VERSION.unpack_from(version)[4:]
-        if past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place:
+        is_pointer = past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place
+        if is_pointer or (is_reference(version) and past[1:] == version):
             self._unmatched -= 1
 
     def _session(self, rest: bytes, row: bytes) -> None:
@@ -526,6 +570,14 @@ class RowCheck:
                 f"entry has the timestamp {self._meta_row().stamp} ms"
             )
         _parsed(Result, row[DIGEST_BYTES:])
+
+    def _has_event(self, escaped: bytes, reference: bytes) -> bool:
+        """Return whether the event of `reference` is stored. A reference lacks its position."""
+        start = self._event_prefix + EVENT_KEY.pack(mod_revision(reference), 0)
+        rows = self._engine.scan(start, table_end(self._space, Table.EVENT))
+        _, entry_rows = next(groupby(rows, lambda row: row[0][:-2]), (b"", iter(())))
+        wanted = (unescape(escaped), reference)
+        return any(event[1:] == wanted for _, row in entry_rows for _, event in _events(row))
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
         """Read one stored watch event, and return (key, value with its metadata) in their storage

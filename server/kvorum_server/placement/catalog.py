@@ -324,7 +324,7 @@ class CatalogMachine:
             )
         arm = submission.WhichOneof("command")
         if arm == "hash_state":
-            self.hash_due = submission.hash_state.format == HASH_FORMAT
+            self.hash_due = 0 < submission.hash_state.format <= HASH_FORMAT
             return None
         if arm == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
             self._record_backup(submission.record_backup)

@@ -21,6 +21,7 @@ from kvorum_server.replica.requests import Requests
 from kvorum_server.replica.state_hash import StateHasher
 from kvorum_server.state_machine import HASH_FORMAT
 from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.rows import FORMAT_3_LEVEL
 from kvorum_server.types import (
     Configuration,
     Entry,
@@ -186,6 +187,8 @@ class StateCheck:
         the hashes of the most recently reported consistency check are kept.
         """
         self._hashes_index = 0
+        self._format = 1
+        """The hash format to request. Older releases ignore a request for a newer one."""
         self._has_changed = False
         self._wanted = False
         self._proposed_ticks = 0
@@ -202,6 +205,8 @@ class StateCheck:
         """Record that the log entry `entry` was applied. `hash_due` means that the entry tells all
         replicas to hash their data for a consistency check.
         """
+        if entry.level >= FORMAT_3_LEVEL:
+            self._format = HASH_FORMAT
         if hash_due:
             self._due_index = entry.index
             self._entry = (entry.index, entry.stamp)
@@ -389,7 +394,7 @@ class StateCheck:
         # Do not use scarce disk space for an entry that changes nothing.
         if is_due and not self._is_in_progress and not replica.quorum_is_full():
             self._proposed_ticks = RESEND_TICKS
-            self._requests.submit_own(Submission(hash_state=HashState(format=HASH_FORMAT)))
+            self._requests.submit_own(Submission(hash_state=HashState(format=self._format)))
 
     @property
     def _is_in_progress(self) -> bool:

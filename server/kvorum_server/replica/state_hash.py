@@ -12,9 +12,16 @@ same hash with probability 2^-64.
 from collections.abc import Iterator
 from hashlib import blake2b
 
-from kvorum_server.kv.rows import EVENT_KEY, REVISION
+from kvorum_server.kv.rows import EVENT_KEY, REVISION, mod_revision
 from kvorum_server.storage.engine import ROW_BYTES, SPACE_BYTES, EngineSnapshot, RowSource
-from kvorum_server.storage.rows import CLEARED, MetaRow, Table, table_end, table_prefix
+from kvorum_server.storage.rows import (
+    CLEARED,
+    PREFIX_BYTES,
+    MetaRow,
+    Table,
+    table_end,
+    table_prefix,
+)
 
 Row = tuple[bytes, bytes]
 
@@ -59,9 +66,20 @@ def _marked_rows(view: RowSource, space: int) -> Iterator[tuple[bytes, bytes, bo
                 table is Table.HISTORY
                 and REVISION.unpack_from(key, len(key) - REVISION.size)[0] <= compacted
             )
+            if table is Table.VALUE:
+                is_old = _is_old_value(view, space, key, compacted)
             # Rows that are not shared are not hashed. They are still yielded, so that the caller
             # can limit how many rows it reads in one step.
             yield key, value, not is_old and key != meta_key + CLEARED
+
+
+def _is_old_value(view: RowSource, space: int, key: bytes, compacted: int) -> bool:
+    """Return whether the value row `key` is of a compacted revision and has been replaced."""
+    (revision,) = REVISION.unpack_from(key, PREFIX_BYTES)
+    if revision > compacted:
+        return False
+    current = view.get(table_prefix(space, Table.CURRENT) + key[PREFIX_BYTES + REVISION.size :])
+    return current is None or mod_revision(current) != revision
 
 
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
@@ -71,7 +89,7 @@ def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     Each replica deletes compacted history at its own pace (see ``kv/compaction.py``), so these rows
     may differ and are omitted:
 
-    - Past key versions and watch events at or below the compacted revision.
+    - Past key versions, their values, and watch events at or below the compacted revision.
     - The row ``CLEARED``, which records how much of that history this replica has deleted.
     """
     for key, value, is_shared in _marked_rows(view, space):

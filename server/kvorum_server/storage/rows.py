@@ -20,13 +20,16 @@ from typing import Self
 from kvorum_server.storage.engine import SPACE_BYTES, space_prefix
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
-ROWS_FORMAT = 2
+ROWS_FORMAT = 3
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
 
 FORMAT_2_LEVEL = 5
 """The lowest feature level (cluster-wide compatibility version) at which a replica's stored data is
 marked as format version 2. Releases that know only version 1 reject such data.
 """
+
+FORMAT_3_LEVEL = 6
+"""The first feature level at which large values are stored once (see ``kv/large_values.py``)."""
 
 CLEARED = b"cleared"
 """The key suffix of the row that records how far a replica has deleted compacted history.
@@ -60,6 +63,7 @@ class Table(enum.IntEnum):
     PHASE = 9
     REQUEST = 10
     LARGE = 11
+    VALUE = 12
     MEMBER = 16
     EXPECTED_MEMBER = 17
     REMOVED_MEMBER = 18
@@ -90,11 +94,13 @@ def rows_format(level: int) -> int:
     The version is saved with the replica's data, so that an older release rejects data that it
     would misread.
 
-    >>> rows_format(4), rows_format(5)
-    (1, 2)
+    >>> rows_format(4), rows_format(5), rows_format(6)
+    (1, 2, 3)
     """
     # An older release also rejects log entries of a newer feature level, but that check misses
     # entries that are already applied or that arrive as part of a snapshot.
+    if level >= FORMAT_3_LEVEL:
+        return 3
     return 2 if level >= FORMAT_2_LEVEL else 1
 
 

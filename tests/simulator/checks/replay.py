@@ -32,6 +32,7 @@ from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Get, Item, Query, Result
 from kvorum_proto.kv_pb2 import WatchEvent
 from kvorum_server.config import Config
+from kvorum_server.kv.large_values import with_value
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.kv.rows import events
@@ -39,7 +40,7 @@ from kvorum_server.state_machine import MachineStatus
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
-from kvorum_server.storage.rows import Table, table_end, table_prefix
+from kvorum_server.storage.rows import Table, escape, table_end, table_prefix
 from kvorum_server.types import Entry, EntryKind, GroupId
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.lease_clock import LeaseClock
@@ -208,7 +209,8 @@ def all_events(engine: Engine, space: int) -> list[WatchEvent]:
     for _, row in engine.scan(table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)):
         for _, key, version in events(row):
             event = WatchEvent()
-            fill_item(event.item, key, version)
+            current_key = table_prefix(space, Table.CURRENT) + escape(key)
+            fill_item(event.item, key, with_value(engine, space, current_key, version))
             before = present.pop(key, None)
             if before is not None:
                 event.previous.CopyFrom(before)

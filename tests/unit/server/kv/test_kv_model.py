@@ -34,6 +34,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_server.config import Config
+from kvorum_server.kv.large_values import is_reference
 from kvorum_server.kv.rows import EVENT_KEY
 from kvorum_server.storage.rows import PREFIX_BYTES, Table
 from tests.kit.kv_model import Model
@@ -223,7 +224,7 @@ TOO_MANY_GETS = [
 
 
 @settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
-@given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5]))
+@given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5, 6]))
 @example(scenario=TOO_MANY_GETS, level=4)
 @example(scenario=TOO_MANY_GETS, level=5)
 def test_every_scenario_matches_model(scenario: list[list[Submission] | str], level: int) -> None:
@@ -266,7 +267,7 @@ def test_full_garbage_collection_leaves_only_current_rows(scenario: list[list[Su
     """After compaction at the newest revision, one row per key remains."""
     machine = Harness(CONFIG)
     for number, submissions in enumerate(scenario):
-        machine.level = 4 + number % 2
+        machine.level = 4 + number % 3
         machine.apply(*(one for one in submissions if may_be_logged(machine, one)))
     newest = Submission(compact=Compact(revision=machine.machine.status().revision))
     machine.do(newest)
@@ -279,6 +280,10 @@ def test_full_garbage_collection_leaves_only_current_rows(scenario: list[list[Su
     assert tables[Table.CURRENT] == keys
     summaries = [row for key, row in machine.rows() if key[4] == Table.CURRENT and len(row) == 32]
     assert tables[Table.LARGE] == len(summaries), "no large value outlives its key"
+    references = [
+        row for key, row in machine.rows() if key[4] == Table.CURRENT and is_reference(row)
+    ]
+    assert tables[Table.VALUE] == len(references), "no value outlives its version"
     assert tables[Table.HISTORY] == 0, "only current versions are kept"
     kept = {
         EVENT_KEY.unpack_from(key, PREFIX_BYTES)[0]

@@ -19,6 +19,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.wire.backup_file import BackupItem, encode_item
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import GroupView, restored_items
+from kvorum_server.kv.large_values import value_row_key
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, Table, escape, table_prefix
 from tests.unit.server.kv.kv_harness import SPACE, Harness
@@ -96,7 +97,7 @@ def test_scan_returns_values_from_both_levels(reverse: bool, range_end: bytes) -
     assert large_keys(harness) == [key for key in KEYS if expected[key] == OTHER]
 
 
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize(("old_level", "level"), [(4, 5), (5, 5), (4, 6), (5, 6), (6, 6)])
 @pytest.mark.parametrize(
     "change",
     [
@@ -106,9 +107,9 @@ def test_scan_returns_values_from_both_levels(reverse: bool, range_end: bytes) -
         Operation(delete=Delete(key=KEYS[0])),
     ],
 )
-def test_rejected_txn_restores_the_rows(change: Operation, level: int) -> None:
-    harness = filled(level)
-    harness.level = 5
+def test_rejected_txn_restores_the_rows(change: Operation, old_level: int, level: int) -> None:
+    harness = filled(old_level)
+    harness.level = level
     before = harness.rows()[1:]
     not_a_number = Operation(increment=Increment(key=KEYS[1], by=1))
     assert harness.do(Submission(txn=Txn(success=[change, not_a_number]))).HasField("error")
@@ -127,9 +128,11 @@ def test_deleted_value_stays_readable_at_past_revisions() -> None:
     assert large_keys(harness) == KEYS[1:]
 
 
-def test_missing_value_is_reported_as_corruption() -> None:
-    harness = filled(5)
+@pytest.mark.parametrize("level", [5, 6])
+def test_missing_value_is_reported_as_corruption(level: int) -> None:
+    harness = filled(level)
     harness.engine.write({table_prefix(SPACE, Table.LARGE) + escape(KEYS[3]): None})
+    harness.engine.write({value_row_key(SPACE, 5, escape(KEYS[3])): None})
     harness.restart()
     with pytest.raises(DamagedRows, match="the value of the key b'k03' is missing"):
         harness.get(KEYS[3])
@@ -137,7 +140,7 @@ def test_missing_value_is_reported_as_corruption() -> None:
         harness.keys(Range(key=b"k", range_end=b"l"))
 
 
-@pytest.mark.parametrize(("level", "separate"), [(4, []), (5, [b"large"])])
+@pytest.mark.parametrize(("level", "separate"), [(4, []), (5, [b"large"]), (6, [])])
 def test_restore_uses_the_layout_of_its_level(level: int, separate: list[bytes]) -> None:
     items = [BackupItem(b"large", LARGE, 1, 1, 1, 0), BackupItem(b"small", b"v", 1, 1, 1, 0)]
     harness = Harness()
@@ -154,6 +157,7 @@ def test_restore_uses_the_layout_of_its_level(level: int, separate: list[bytes])
         (4, Range(keys_only=True)),
         (4, Range(count_only=True, revision=2)),
         (5, Range()),
+        (6, Range()),
         (5, Range(revision=20)),
     ],
 )

@@ -307,19 +307,43 @@ def test_rows_that_contradict_each_other_are_found(
     assert all("group 1, row " in finding.message for finding in report.findings.kept)
 
 
-def test_large_values_are_clean(tmp_path: Path) -> None:
+def write_large_values(tmp_path: Path, level: int) -> None:
     node = DiskNode(tmp_path)
     node.found()
     for _ in range(100):  # the member reports the levels that it supports
         node.tick()
-    raising = wire.Submission(raise_level=wire.RaiseLevel(level=5))
+    raising = wire.Submission(raise_level=wire.RaiseLevel(level=level))
     node.turn(Proposed(CLIENT, CATALOG_GROUP, (1000,), encoded(raising)))
     for key, size in ((b"a", 2000), (b"b", 2000), (b"c", 2000), (b"a", 3000), (b"b", 1)):
         node.submit(wire.Submission(put=wire.Put(key=key, value=bytes(size))))
     node.stop()
+
+
+@pytest.mark.parametrize(("level", "table", "rows"), [(5, "large", 2), (6, "value", 4)])
+def test_large_values_are_clean(tmp_path: Path, level: int, table: str, rows: int) -> None:
+    write_large_values(tmp_path, level)
     report = checked(tmp_path)
     assert not report.findings.kept
-    assert report.groups[1].rows["large"] == 2
+    assert report.groups[1].rows[table] == rows
+
+
+@pytest.mark.parametrize(
+    ("table", "messages"),
+    [
+        (Table.VALUE, ["b'a' at revision 2 is missing", "b'c' at revision 4 is missing"]),
+        (Table.HISTORY, ["belongs to no version"]),
+        (Table.EVENT, ["event of key b'a' at revision 2", "last modified at revision 4"]),
+    ],
+)
+def test_lost_rows_of_large_values_are_reported(tmp_path: Path, table: Table, messages) -> None:
+    write_large_values(tmp_path, 6)
+    prefix = table_prefix(checked(tmp_path).groups[1].space, table)
+    engine = RocksEngine(tmp_path / "state", CONFIG)
+    engine.write(dict.fromkeys(key for key, _ in engine.scan(prefix, prefix + b"\xff")))
+    engine.flush()
+    engine.close()
+    found = "".join(finding.message for finding in checked(tmp_path).findings.kept)
+    assert all(message in found for message in messages), found
 
 
 def test_replica_that_applied_nothing_is_clean_without_rows() -> None:
