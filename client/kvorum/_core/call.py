@@ -340,4 +340,6 @@ def response_lost(call: Request, reason: str) -> KvorumError:
 
 def too_large(request: str, size: int, limit: int = REQUEST_BYTES_MAX) -> LimitExceeded:
     """Return the error for a request that exceeds the nodes' size limit."""
-    return LimitExceeded(f"{request} has {size} bytes; the request size limit is {limit}")
+    error = LimitExceeded(f"{request} has {size} bytes; the request size limit is {limit}")
+    error._rule = "request_bytes_max"
+    return error

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvorum import KvorumError, UnknownOutcome
-from kvorum._core.call import CommandCall, QueryCall, Request
+from kvorum._core.call import CommandCall, QueryCall, Request, too_large
 from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
 from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
@@ -102,6 +102,11 @@ class LocalRequests:
         encoded: bytes = call.encoded
         if not is_leader or not encoded:
             self._caller.submit(call)
+            return False
+        dispatcher = self._caller.dispatcher
+        if len(encoded) > dispatcher.request_bytes_max:
+            error = too_large(call.request, len(encoded), dispatcher.request_bytes_max)
+            dispatcher.pending.fail(call, error)
             return False
         batch = self._batch(route.group, call.urgent)
         batch.command_ids.append(self._register(call, now))

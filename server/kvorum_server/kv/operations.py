@@ -25,7 +25,7 @@ from kvorum_server.kv.history import History, current_rows
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
-from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.rejection import Rejection, duplicate_key
 from kvorum_server.kv.scan import Budget, Page
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import Table, escape, table_prefix
@@ -120,7 +120,7 @@ class Operations:
         keys of a revoked lease.
         """
         if self._versions.has_written(key):
-            raise Rejection(ErrorCode.INVALID_REQUEST, "the transaction writes a key twice")
+            raise duplicate_key()
 
     def delete(self, delete: Delete, result: Result, budget: Budget) -> None:
         """Delete a key. Deleting an absent key succeeds and creates no revision."""

@@ -135,6 +135,7 @@ class TxnExecution:
                         ErrorCode.LIMIT_EXCEEDED,
                         "the results of the txn exceed scan_page_bytes_max or scan_page_keys_max; "
                         "read fewer keys in one txn",
+                        rule="scan_page_bytes_max",
                     )
             case "lease_grant":
                 operations.lease_grant(operation.lease_grant, result, budget)

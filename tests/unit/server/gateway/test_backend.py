@@ -163,6 +163,17 @@ async def test_read_only_txn_is_a_query_from_level_6(tmp_path: Path, level, entr
         assert (replica.applied[0] - before) // 20 == entries
 
 
+async def test_local_write_above_the_frame_limit_is_rejected_like_a_forwarded_one(tmp_path):
+    async with serving(
+        tmp_path, request_bytes_max=9 << 20, value_bytes_max=8 << 20, segment_bytes=32 << 20
+    ) as store:
+        await store.put(b"k", b"v")
+        call = store.call(api.PutRequest(key=b"k", value=bytes(8 << 20)), wire.PutResult)
+        assert (await call.trailing_metadata())["kvorum-error"] == "LIMIT_EXCEEDED"
+        dispatcher = store.node.gateway._clients.get(None, None).caller.dispatcher
+        assert [session.waiting for _, session in dispatcher.open_sessions()] == [0]
+
+
 async def test_txn_completes_reads_that_exceed_a_page(tmp_path: Path) -> None:
     """Below feature level 5, the node truncates the second read."""
     value = bytes(TXN_RESULT_BYTES_MAX // 6)
