@@ -92,8 +92,8 @@ class Engine(Protocol):
     """The interface of a storage engine: a sorted map from byte keys to byte values. Each key-value
     pair is called a row.
 
-    All methods except ``flush`` and ``get_many`` run in the node's main thread. A failed read or
-    write raises :class:`~.errors.EngineDamage`, which stops the process.
+    All methods except ``flush`` run in the node's main thread. A failed read or write raises
+    :class:`~.errors.EngineDamage`, which stops the process.
 
     Scans and snapshots do not see later writes, so a long read can pause while the node does other
     work. Use a snapshot if several scans must see the same data. Release both after use, because
@@ -102,14 +102,6 @@ class Engine(Protocol):
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value stored under `key`, or None if the key is absent."""
-        ...
-
-    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
-        ...
-
-    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the value of each key. Releases the GIL; other threads may call it too."""
         ...
 
     def scan(

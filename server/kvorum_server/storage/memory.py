@@ -72,14 +72,6 @@ class MemoryEngine:
         """Return the value stored under `key`, or None if the key is absent."""
         return self._rows.get(key)
 
-    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return ``(True, get(key))``, because no row needs a disk read."""
-        return True, self.get(key)
-
-    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the value of each key."""
-        return [self.get(key) for key in keys]
-
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:

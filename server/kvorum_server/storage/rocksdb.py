@@ -147,21 +147,6 @@ class RocksEngine:
             raise _failure("read", self._directory, error) from error
         return value
 
-    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
-        found = self._database.key_may_exist(key, True)
-        assert isinstance(found, tuple)
-        may_exist, value = found
-        return not may_exist or value is not None, value
-
-    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the value of each key. Releases the GIL; other threads may call it too."""
-        try:
-            values: list[bytes | None] = self._database.get(keys)  # type: ignore[arg-type, assignment]
-        except Exception as error:
-            raise _failure("read", self._directory, error) from error
-        return values
-
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:

@@ -9,7 +9,6 @@ import random
 import subprocess
 import sys
 import threading
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -329,11 +328,3 @@ def test_directory_name_does_not_affect_error_classification(tmp_path: Path) -> 
     assert not EngineDamage(
         "write", str(named), f"IO error: {named}/1.sst: No space left"
     ).is_corruption
-
-
-def test_peek_does_not_read_an_uncached_row(tmp_path: Path) -> None:
-    with closing(RocksEngine(tmp_path, Config(block_cache_bytes=0))) as engine:
-        engine.write({b"key": b"value"})
-        assert engine.peek(b"key") == (True, b"value")
-        engine.flush()
-        assert engine.peek(b"key") == (False, None)
