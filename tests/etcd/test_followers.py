@@ -39,6 +39,14 @@ async def test_serializable_read_includes_the_writes_that_its_node_acknowledged(
             assert (await failure(etcd.Range(future)))[1] == statuses.FUTURE_REVISION.message
 
 
+async def test_serializable_read_finds_a_revision_that_the_leader_acknowledged(cluster, kv):
+    async with at_follower(cluster) as (_, etcd):
+        for _ in range(10):
+            revision = (await kv.put("k", "v")).revision
+            read = await etcd.Range(pb.RangeRequest(key=b"k", revision=revision, serializable=True))
+            assert read.kvs[0].mod_revision == revision
+
+
 async def test_read_only_txn_is_not_a_log_entry(cluster, kv):
     await kv.put("k", "v")
     leader, request = (

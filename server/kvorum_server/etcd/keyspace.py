@@ -13,6 +13,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.etcd.errors import EMPTY_KEY, EtcdError, kvorum_failure
 from kvorum_server.gateway.statuses import NO_LEADER
+from kvorum_server.gateway.subscription import has_current_replica
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.status import Status
 
@@ -128,6 +129,11 @@ class Keyspace:
         """The revision of this node's replica, or 0 if it has none."""
         replica = self._manager.replicas.get(self.group)
         return 0 if replica is None else replica.machine.status().revision
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this node's replica is in contact with its leader."""
+        return has_current_replica(self._manager, self.group)
 
     def observe(self, term: int, revision: int) -> None:
         """Record a term and a revision from another node's response."""

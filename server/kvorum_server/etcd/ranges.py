@@ -261,7 +261,8 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
     if request.serializable:
         keyspace = context.keyspace
         reported, local = keyspace.revision, keyspace.local_revision
-        if local == reported < request.revision:
+        # With a leader, a linearizable read decides, because a follower applies entries late.
+        if local == reported < request.revision and not keyspace.has_leader:
             raise EtcdError(FUTURE_REVISION)
         # A linearizable read waits until the replica has caught up.
         if local in (0, reported) and request.revision <= reported:

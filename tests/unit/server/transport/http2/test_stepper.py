@@ -7,11 +7,6 @@ import pytest
 from kvorum_server.transport.http2.stepper import Pending, Stepper
 
 
-class Sent(Pending):
-    def abandon(self):
-        return False
-
-
 def stepping(*awaitables):
     """Await each argument in a stepper. Return it, and the list of what has happened."""
     steps = []
@@ -49,7 +44,12 @@ async def test_cancel_interrupts_the_wait(kind):
     assert steps == ["cancelled"]
 
 
+@pytest.mark.interpreted
 async def test_cancel_waits_for_an_operation_that_cannot_stop():
+    class Sent(Pending):
+        def abandon(self):
+            return False
+
     sent = Sent()
     stepper, steps = stepping(sent)
     stepper.cancel()
