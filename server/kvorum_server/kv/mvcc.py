@@ -77,8 +77,8 @@ class Versions:
     >>> versions.begin_entry(stamp=1000, level=5)
     >>> versions.put(b"greeting", b"hello"); versions.commit()
     2
-    >>> versions.delete(b"missing"); versions.commit()
-    2
+    >>> versions.delete(b"missing"), versions.commit()
+    (False, 2)
     >>> versions.finish_entry()
     """
 
