@@ -10,6 +10,7 @@ Limits are defined here, not in the code that enforces them, so that the simulat
 """
 
 import dataclasses
+import re
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -129,6 +130,11 @@ class Config:
         "Hash tag under which etcd's API stores its keys, as {TAG}KEY, so that they are all in one "
         "partition. Required for that API in a cluster with several partitions, and must be the "
         "same on all nodes; empty = etcd's and kvorum's clients share the same keys.",
+    )
+    etcd_version: str = _option(
+        "3.6.5",
+        "The etcd version (MAJOR.MINOR.PATCH) that etcd's API reports, for programs that require "
+        "a certain one. It does not change the behavior of the API.",
     )
 
     # TLS
@@ -512,6 +518,10 @@ class Config:
         _check_tls(self)
         if "{" in self.etcd_tag or "}" in self.etcd_tag:
             raise ConfigError(f"etcd_tag is {self.etcd_tag!r}; give the tag without braces")
+        if not re.fullmatch(r"[0-9]+\.[0-9]+\.[0-9]+", self.etcd_version):
+            raise ConfigError(
+                f"etcd_version is {self.etcd_version!r}; give three numbers, such as 3.6.5"
+            )
         if self.entry_commands_max > 1024:
             raise ConfigError(
                 f"entry_commands_max is {self.entry_commands_max}; it must be at most 1024, "

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_server.etcd.keyspace import ETCD_VERSION
+from kvorum_server.config import Config
 from tests.integration.test_audit_log import Audit
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
@@ -361,7 +361,7 @@ async def test_auth_commands_over_tls_equal_those_of_etcd(
         root = cluster.authority.user("root")
         login = f"--cert {root.certificate} --key {root.key}"
         statuses = await subject.run(f"{login} endpoint status --cluster")
-        assert statuses.count(ETCD_VERSION) == len(cluster.nodes)
+        assert statuses.count(Config().etcd_version) == len(cluster.nodes)
         subject.transcript = reference.transcript[:]
         await assert_same(permissions, reference, subject)
     finally:

@@ -81,7 +81,7 @@ def test_etcd3gw_reads_writes_watches_and_locks(cluster):
             assert not other.lock("lock").acquire()
         assert other.lock("lock").acquire()
         assert len(one.members()) == 3
-        assert one.status()["version"] == "3.5.13"
+        assert one.status()["version"] == "3.6.5"
 
 
 def test_tooz_coordinates_groups_and_locks(cluster):

@@ -19,6 +19,7 @@ INSTALL_COMMANDS = {
     "kube-apiserver": f"{CONDA} kubernetes-server",
     "kube-controller-manager": f"{CONDA} kubernetes-server",
     "kube-scheduler": f"{CONDA} kubernetes-server",
+    "kubeadm": f"{CONDA} kubernetes-node",
     "kubectl": f"{CONDA} kubernetes-client",
     "nginx": "apt-get install nginx-light",
     "traefik": f"{CONDA} traefik",

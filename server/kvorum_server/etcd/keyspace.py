@@ -17,12 +17,6 @@ from kvorum_server.gateway.subscription import has_current_replica
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.status import Status
 
-ETCD_VERSION: Final = "3.5.13"
-"""The etcd version that a node reports to clients.
-
-Kubernetes does not send watch progress requests to a server that reports an older version.
-"""
-
 RESERVED_KEY: Final = kvorum_failure(
     Status.INVALID_ARGUMENT, "keys that begin with a zero byte are reserved; use another key"
 )

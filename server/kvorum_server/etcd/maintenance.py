@@ -13,7 +13,6 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
-from kvorum_server.etcd.keyspace import ETCD_VERSION
 from kvorum_server.events import TransferRequested
 from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.statuses import NO_LEADER, TIMED_OUT, etcd_failure
@@ -72,7 +71,7 @@ class MaintenanceService:
         status, header = self._node_status(), context.header()
         response = etcd.StatusResponse(
             header=header,
-            version=ETCD_VERSION,
+            version=self._node.config.etcd_version,
             dbSize=status.state_bytes,
             dbSizeInUse=status.storage_used_bytes,
             dbSizeQuota=status.storage_quota_bytes,

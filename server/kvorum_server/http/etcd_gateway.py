@@ -13,7 +13,6 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.api import EtcdApi, descriptor_of, streaming_of
 from kvorum_server.etcd.errors import EtcdError, failure_of, failure_of_rejection, kvorum_failure
-from kvorum_server.etcd.keyspace import ETCD_VERSION
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.statuses import STOPPED
 from kvorum_server.http.api_calls import ApiCalls
@@ -140,8 +139,9 @@ class JsonGateway:
         )
 
     async def _version(self, _: web.Request) -> web.Response:
-        cluster_version = ETCD_VERSION.rpartition(".")[0] + ".0"
-        return json_response({"etcdserver": ETCD_VERSION, "etcdcluster": cluster_version})
+        version = self._config.etcd_version
+        cluster_version = version.rpartition(".")[0] + ".0"
+        return json_response({"etcdserver": version, "etcdcluster": cluster_version})
 
     async def _health(self, _: web.Request) -> web.Response:
         reason = "; ".join(check.failure for check in self._checks() if check.fails_probe)

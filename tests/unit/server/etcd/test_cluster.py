@@ -4,8 +4,8 @@ import grpc.aio
 import pytest
 
 from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.config import Config
 from kvorum_server.etcd import cluster, maintenance
-from kvorum_server.etcd.keyspace import ETCD_VERSION
 from tests.kit.cluster import eventually
 from tests.kit.local_etcd_api import failure, serving
 
@@ -26,7 +26,11 @@ async def test_member_list_and_status_describe_the_node(tmp_path):
             )
             assert (list(listed.members), listed.header.revision) == ([expected], revision)
         status = await served.etcd.Status(pb.StatusRequest())
-        assert (status.version, status.leader, list(status.errors)) == (ETCD_VERSION, identity, [])
+        assert (status.version, status.leader, list(status.errors)) == (
+            Config().etcd_version,
+            identity,
+            [],
+        )
         assert status.raftIndex >= status.raftAppliedIndex > 0
         assert status.dbSize > 0
 
