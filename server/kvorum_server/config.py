@@ -131,7 +131,7 @@ class Config:
         "partition. Required for that API in a cluster with several partitions, and must be the "
         "same on all nodes; empty = etcd's and kvorum's clients share the same keys.",
     )
-    etcd_version: str = _option(
+    etcd_api_version: str = _option(
         "3.6.5",
         "The etcd version (MAJOR.MINOR.PATCH) that etcd's API reports, for programs that require "
         "a certain one. It does not change the behavior of the API.",
@@ -518,9 +518,9 @@ class Config:
         _check_tls(self)
         if "{" in self.etcd_tag or "}" in self.etcd_tag:
             raise ConfigError(f"etcd_tag is {self.etcd_tag!r}; give the tag without braces")
-        if not re.fullmatch(r"[0-9]+\.[0-9]+\.[0-9]+", self.etcd_version):
+        if not re.fullmatch(r"[0-9]+\.[0-9]+\.[0-9]+", self.etcd_api_version):
             raise ConfigError(
-                f"etcd_version is {self.etcd_version!r}; give three numbers, such as 3.6.5"
+                f"etcd_api_version is {self.etcd_api_version!r}; give three numbers, such as 3.6.5"
             )
         if self.entry_commands_max > 1024:
             raise ConfigError(

@@ -361,7 +361,7 @@ async def test_auth_commands_over_tls_equal_those_of_etcd(
         root = cluster.authority.user("root")
         login = f"--cert {root.certificate} --key {root.key}"
         statuses = await subject.run(f"{login} endpoint status --cluster")
-        assert statuses.count(Config().etcd_version) == len(cluster.nodes)
+        assert statuses.count(Config().etcd_api_version) == len(cluster.nodes)
         subject.transcript = reference.transcript[:]
         await assert_same(permissions, reference, subject)
     finally:

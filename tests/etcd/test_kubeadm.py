@@ -53,7 +53,7 @@ async def test_preflight_check_accepts_the_default_version(tmp_path):
 
 
 async def test_preflight_check_rejects_an_old_configured_version(tmp_path):
-    async with local_node(tmp_path / "n1", etcd_version="3.5.13") as node:
+    async with local_node(tmp_path / "n1", etcd_api_version="3.5.13") as node:
         errors = await asyncio.to_thread(preflight_errors, tmp_path, node.config.listen)
     assert "3.5.13" in errors[0]
 
@@ -61,4 +61,4 @@ async def test_preflight_check_rejects_an_old_configured_version(tmp_path):
 @pytest.mark.parametrize("version", ["", "3.6", "v3.6.5", "3.6.5-0"])
 def test_version_that_clients_cannot_parse_is_rejected(version):
     with pytest.raises(ConfigError, match="three numbers"):
-        Config(etcd_version=version)
+        Config(etcd_api_version=version)

@@ -71,7 +71,7 @@ class MaintenanceService:
         status, header = self._node_status(), context.header()
         response = etcd.StatusResponse(
             header=header,
-            version=self._node.config.etcd_version,
+            version=self._node.config.etcd_api_version,
             dbSize=status.state_bytes,
             dbSizeInUse=status.storage_used_bytes,
             dbSizeQuota=status.storage_quota_bytes,

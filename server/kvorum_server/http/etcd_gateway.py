@@ -139,7 +139,7 @@ class JsonGateway:
         )
 
     async def _version(self, _: web.Request) -> web.Response:
-        version = self._config.etcd_version
+        version = self._config.etcd_api_version
         cluster_version = version.rpartition(".")[0] + ".0"
         return json_response({"etcdserver": version, "etcdcluster": cluster_version})
 

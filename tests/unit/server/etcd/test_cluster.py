@@ -27,7 +27,7 @@ async def test_member_list_and_status_describe_the_node(tmp_path):
             assert (list(listed.members), listed.header.revision) == ([expected], revision)
         status = await served.etcd.Status(pb.StatusRequest())
         assert (status.version, status.leader, list(status.errors)) == (
-            Config().etcd_version,
+            Config().etcd_api_version,
             identity,
             [],
         )
