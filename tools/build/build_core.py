@@ -38,7 +38,7 @@ MODULES = (
     *("kv/admission", "kv/cache", "kv/changes", "kv/compaction", "kv/decisions", "kv/history"),
     *("kv/intents", "kv/lease", "kv/locks", "kv/machine", "kv/mvcc", "kv/operations"),
     *("kv/large_values", "kv/queries", "kv/request_ids", "kv/scan", "kv/session"),
-    *("kv/lock_queue", "kv/owners", "kv/rows", "kv/transaction", "kv/txn"),
+    *("kv/lock_queue", "kv/owners", "kv/rows", "kv/timeline", "kv/transaction", "kv/txn"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/wal"),
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),

@@ -82,6 +82,10 @@ class Authorizer:
             return 0
         return self._number
 
+    def set_author(self, submission: Submission) -> None:
+        """Record the user in a lease revocation, whose principal may be 0."""
+        submission.author = self._number
+
     def set_limits(self, submission: Submission) -> bool:
         """Add the user's quota to a command that may create a session or a lease, so that the quota
         is enforced when the command is applied. The quota is the maximum number of sessions or

@@ -114,6 +114,10 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
             return _read(permissions, query.get.key)
         case "range":
             return _read(permissions, query.range.key, query.range.range_end)
+        case "history":
+            return _read(permissions, query.history.key, query.history.range_end)
+        case "time":
+            return _read(permissions, query.time.key, query.time.range_end)
         case "txn":
             return _check_txn(permissions, query.txn, lease_keys)
         case "validate":

@@ -17,6 +17,7 @@ from kvorum_server.kv.large_values import is_reference, value_row_key
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,
+    HAS_TRAILER,
     INLINE,
     POINTER,
     REVISION,
@@ -210,7 +211,7 @@ class Retention:
             row = next(view.scan(prefix + EVENT_KEY.pack(sampled, 0), end), None)
             if row is not None:
                 last_revision, _ = EVENT_KEY.unpack_from(row[0], PREFIX_BYTES)
-                self.note(EVENT_ROW.unpack_from(row[1])[0], last_revision)
+                self.note(EVENT_ROW.unpack_from(row[1])[0] % HAS_TRAILER, last_revision)
 
     def note(self, stamp: int, revision: int) -> None:
         """Record that the key-value store was at `revision` at the Raft log timestamp `stamp` (ms).

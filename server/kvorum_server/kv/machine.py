@@ -281,6 +281,9 @@ class KvMachine:
         self._request_ids.begin_entry(entry.stamp)
         leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
         versions.begin_entry(entry.stamp, entry.level)
+        versions.timeline.begin_entry(
+            entry.payload, entry.level, versions.revision, versions.compacted_revision
+        )
         self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
         supports_users = entry.level >= USERS_LEVEL
         if self._transactions.queue:
@@ -346,6 +349,7 @@ class KvMachine:
         handler = self._handlers.get(arm) if arm is not None else None
         if handler is None or arm is None:
             return NO_COMMAND.stored_result(self._transactions.level)
+        self._versions.timeline.begin_command(arm, self._leases.user, submission)
         transactions = self._transactions
         must_yield = submission.must_yield and transactions.level >= RESERVATION_LEVEL
         transactions.must_yield = must_yield

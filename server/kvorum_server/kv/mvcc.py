@@ -30,6 +30,7 @@ from kvorum_server.kv.rows import (
     EVENT,
     EVENT_KEY,
     EVENT_ROW,
+    HAS_TRAILER,
     INLINE,
     POINTER,
     REVISION,
@@ -39,6 +40,7 @@ from kvorum_server.kv.rows import (
     HistoryKind,
     mod_revision,
 )
+from kvorum_server.kv.timeline import Timeline
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
@@ -104,6 +106,7 @@ class Versions:
         "revision",
         "space",
         "superseded_bytes",
+        "timeline",
     )
 
     def __init__(
@@ -126,6 +129,7 @@ class Versions:
         self._current_prefix = table_prefix(space, Table.CURRENT)
         self._history_prefix = table_prefix(space, Table.HISTORY)
         self._event_prefix = table_prefix(space, Table.EVENT)
+        self.timeline = Timeline(space, overlay)
         self._stamp = 0
         self._level = 0
         self._changed = False
@@ -167,10 +171,11 @@ class Versions:
         assert self._undo is None, "a transaction is still open"
         if not self._chunks[0]:
             return
-        head = EVENT_ROW.pack(self._stamp)
+        trailer = self.timeline.finish_entry(self.revision)
+        head = EVENT_ROW.pack(self._stamp + HAS_TRAILER if trailer else self._stamp)
         for chunk, parts in enumerate(self._chunks):
             key = self._event_prefix + EVENT_KEY.pack(self.revision, chunk)
-            self._overlay.put(key, head + b"".join(parts))
+            self._overlay.put(key, b"".join([head, *parts, trailer]))
         if self.recent is not None:
             self.recent += self._chunks
         self._chunks = [[]]
@@ -184,6 +189,7 @@ class Versions:
         """
         if self._changed:
             self.revision += 1
+            self.timeline.note(self.revision)
             self._changed = False
         if self._undo is not None:
             self._undo = None

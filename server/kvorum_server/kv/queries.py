@@ -32,6 +32,7 @@ from kvorum_server.kv.mvcc import FIRST_KEY, Versions, fill_item
 from kvorum_server.kv.operations import check_revision
 from kvorum_server.kv.rejection import Rejection, check_token
 from kvorum_server.kv.scan import Budget, Counts, Page, RangeScan, range_rows
+from kvorum_server.kv.timeline_queries import TimelineQueries
 from kvorum_server.kv.transaction import Transactions
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
@@ -48,6 +49,7 @@ class Queries:
         "_keys",
         "_leases",
         "_locks",
+        "_timeline",
         "_tokens",
         "_transactions",
         "_versions",
@@ -72,6 +74,7 @@ class Queries:
         self._config = config
         self._tokens = tokens
         self._counts = Counts()
+        self._timeline = TimelineQueries(versions, engine, config)
         self._keys: int | None = None
         """The number of keys that the group had when this replica was loaded. None until a query
         first counts all keys.
@@ -103,6 +106,10 @@ class Queries:
                 return self._page_of_leases(query.leases, log_time)
             case "validate":
                 return self._validate(query.validate)
+            case "history":
+                return self._timeline.history(query.history)
+            case "time":
+                return self._timeline.revision_at(query.time)
             case "transactions":
                 result = Result()
                 self._transactions.describe(result.transactions, log_time)

@@ -7,7 +7,7 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
     large     escaped key             -> version
     value     revision, escaped key   -> value
     history   escaped key, revision   -> pointer | inline version | tombstone
-    event     last revision, chunk    -> stamp, then (previous, key, version)*
+    event     last revision, chunk    -> stamp, (previous, key, version)*, trailer?
     session   session, entry index    -> stamp, acknowledged_below, (sequence, result)*, owner?
     lease     lease                   -> ttl, deadline, ending, private, owner?
     lease_key lease, escaped key      -> ""
@@ -26,6 +26,7 @@ Terms in this list:
   is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
+* A *trailer* holds the wall-clock time and the authors of an entry (see ``timeline``).
 * A *chunk* is one row of the event table. The events of one entry are packed into one or more
   numbered chunks.
 * A *version* is a header followed by a key's value. The header holds the create and mod revisions,
@@ -99,8 +100,12 @@ length of the new value including its metadata.
 EVENT_ROW = struct.Struct(">Q")
 """The layout of the header of a storage row that holds watch events.
 
-Its only field is the timestamp (ms) of the Raft log entry that produced the events.
+Its only field is the timestamp (ms) of the Raft log entry that produced the events, plus
+``HAS_TRAILER`` if the row ends with a trailer and its length.
 """
+
+HAS_TRAILER = 1 << 63
+TRAILER_LENGTH = struct.Struct(">I")
 
 EVENT_KEY = struct.Struct(">qH")
 """The layout of the key of a storage row that holds watch events.
@@ -223,6 +228,15 @@ def mod_revision(version: bytes) -> int:
     return revision
 
 
+def events_end(row: bytes) -> int:
+    """Return the offset at which the events of `row` end and its trailer, if any, starts."""
+    if row[0] < 0x80:
+        return len(row)
+    end = len(row) - TRAILER_LENGTH.size
+    length: int = TRAILER_LENGTH.unpack_from(row, end)[0]
+    return end - length
+
+
 def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
     """Decode `row`, a storage row that holds watch events of one Raft log entry. Return the events
     in order.
@@ -230,14 +244,14 @@ def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
     Each event is (revision of the key's previous value or 0, key, encoded new value with metadata).
     """
     found = []
-    offset = EVENT_ROW.size
-    while offset < len(row):
+    offset, end = EVENT_ROW.size, events_end(row)
+    while offset < end:
         previous, key_bytes, version_bytes = EVENT.unpack_from(row, offset)
         key_start = offset + EVENT.size
         version_start = key_start + key_bytes
         offset = version_start + version_bytes
         found.append((previous, row[key_start:version_start], row[version_start:offset]))
-    assert offset == len(row), "the event row is truncated"
+    assert offset == end, "the event row is truncated"
     return found
 
 

@@ -21,6 +21,7 @@ from kvorum_proto.command_pb2 import (
     COMMITTED,
     FORGOTTEN,
     PENDING,
+    Author,
     Confirm,
     Decide,
     Drop,
@@ -66,6 +67,7 @@ class Prepared(NamedTuple):
 
     identity: TransactionId
     since: int
+    author: Author
 
 
 class Transactions:
@@ -191,11 +193,19 @@ class Transactions:
         kept.part.writes.extend(self._make_intents(prepare.part, budget))
         if prepare.participants:
             self._phases.begin(prepare, self.stamp)
-        self._prepared[identity.number] = Prepared(identity, self.stamp)
+        if self._versions.timeline.time_us:
+            kept.author.CopyFrom(self._author(identity))
+        self._prepared[identity.number] = Prepared(identity, self.stamp, kept.author)
         self.locks.add(identity.number, kept.part, self.stamp)
         row = PREPARED_ROW.pack(self.stamp) + kept.SerializeToString(deterministic=True)
         self._overlay.put(self._prepared_prefix + identity.number, row)
         result.done.SetInParent()
+
+    def _author(self, identity: TransactionId) -> Author:
+        timeline = self._versions.timeline
+        return Author(
+            user=timeline.author.user, transaction=identity.number, started_us=timeline.time_us
+        )
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
         """Check that a transaction can commit in this Raft group, and return the writes to apply
@@ -234,11 +244,12 @@ class Transactions:
         commit.
         """
         number = identity.number
-        since = self._prepared.pop(number).since
+        _, since, author = self._prepared.pop(number)
         part = self.locks.held[number]
         self.locks.remove(number)
         self._overlay.delete(self._prepared_prefix + number)
         if committed:
+            self._versions.timeline.author = author
             self.intents.write(part)
             self.queue.record_commit(number, part, self.stamp - since)
         return self._phases.end(number)
@@ -382,6 +393,8 @@ class Transactions:
         except Rejection:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
             raise
+        if participants:
+            self._versions.timeline.author = self._author(identity)
         self.intents.write(part)
         self.queue.release(ticket_of(identity.number))
         self._decisions.record(identity, COMMITTED, self.stamp, participants)
@@ -511,7 +524,7 @@ class Transactions:
         its outcome and age.
         """
         answer.SetInParent()
-        for number, (identity, since) in self._prepared.items():
+        for number, (identity, since, _) in self._prepared.items():
             part = self.locks.held[number]
             answer.transactions.add(
                 transaction=identity,
@@ -532,7 +545,7 @@ class Transactions:
             prepare = Prepare.FromString(row[PREPARED_ROW.size :])
             (since,) = PREPARED_ROW.unpack_from(row)
             number = key[len(self._prepared_prefix) :]
-            yield number, Prepared(prepare.transaction, since), prepare.part
+            yield number, Prepared(prepare.transaction, since, prepare.author), prepare.part
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the transactions and locks in memory differ from those in

@@ -198,7 +198,12 @@ class ReplicaManager:
     # --- The turn ---
 
     def turn(
-        self, now: int, events: Sequence[Event], moment: float = 0.0, waited: float = 0.0
+        self,
+        now: int,
+        events: Sequence[Event],
+        moment: float = 0.0,
+        waited: float = 0.0,
+        wall_us: int = 0,
     ) -> Effects:
         """Process a batch of `events`, such as peer messages, client requests and timer ticks.
 
@@ -207,7 +212,8 @@ class ReplicaManager:
 
         `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` and
         `waited` are used only for metrics: `moment` is the same time in fractional seconds, and
-        `waited` is the number of seconds for which the first event was queued.
+        `waited` is the number of seconds for which the first event was queued. `wall_us` is the
+        Unix time in microseconds, which only dates revisions.
 
         Each call has these steps:
 
@@ -225,6 +231,8 @@ class ReplicaManager:
             auditor=self._auditor,
             moment=moment,
             arrived_at=moment - waited,
+            wall_us=wall_us,
+            name_of=self.access.name_of,
         )
         outbox.records = self._replicas.take_unwritten()
         self._now = now

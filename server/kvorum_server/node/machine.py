@@ -13,7 +13,8 @@ class ClockSteps:
     """Counts sudden jumps of the system time (the wall clock) by comparing it with a monotonic
     clock.
 
-    The node does not depend on the wall clock, but certificates, logs and backups do.
+    The node does not depend on the wall clock, but certificates, logs, backups and the times of
+    revisions do.
     """
 
     def __init__(self, wall: float, monotonic: float) -> None:

@@ -499,7 +499,7 @@ class Node:
 
     def _turn(self, due_at: float) -> None:
         begun_at = boot_time()
-        effects = self.core.turn(begun_at, begun_at - due_at)
+        effects = self.core.turn(begun_at, begun_at - due_at, time.time_ns() // 1000)
         for _ in self.core.perform_effects(effects):
             pass
         ended_at = boot_time()

@@ -216,17 +216,17 @@ class NodeCore:
     def _is_flooded(self) -> bool:
         return len(self._inbox) >= self.config.inbox_events_max
 
-    def turn(self, now: float, waited: float = 0.0) -> Effects:
+    def turn(self, now: float, waited: float = 0.0, wall_us: int = 0) -> Effects:
         """Process this node's queued events, such as peer messages and client requests. Return the
         resulting messages and disk writes, which the caller must pass to :meth:`perform_effects`.
 
         `now` is the monotonic time in seconds. `waited` is the number of seconds since this call
-        was scheduled.
+        was scheduled. `wall_us` is the Unix time in microseconds.
         """
         self._turn_is_due = False
         self._count_skipped_ticks(now)
         events, self._inbox = self._inbox, []
-        effects = self.manager.turn(int(now * 1000), events, now, waited)
+        effects = self.manager.turn(int(now * 1000), events, now, waited, wall_us)
         self.tick_clock.skip(self._skippable_ticks(effects))
         self._wake_when_due()
         return effects

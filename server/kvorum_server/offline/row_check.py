@@ -20,6 +20,7 @@ from kvorum_proto.command_pb2 import (
     ABORTED,
     COMMITTED,
     AuthState,
+    EventTrailer,
     ExpectedMember,
     GroupReport,
     MemberInfo,
@@ -58,8 +59,10 @@ from kvorum_server.kv.rows import (
     SESSION_KEY,
     SESSION_RESULT,
     SESSION_ROW,
+    TRAILER_LENGTH,
     VERSION,
     HistoryKind,
+    events_end,
     mod_revision,
 )
 from kvorum_server.kv.session import POSITION_BITS
@@ -615,12 +618,15 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
     key's previous value, or 0 if there was none. ``record`` is the key's new metadata and value, as
     bytes.
     """
-    offset = EVENT_ROW.size
-    while offset < len(row):
+    offset, size = EVENT_ROW.size, events_end(row)
+    if size <= offset:
+        raise InvalidRow(f"a row of change events has {len(row)} bytes, but no event")
+    _parsed(EventTrailer, row[size : -TRAILER_LENGTH.size])
+    while offset < size:
         previous, key_bytes, version_bytes = EVENT.unpack_from(row, offset)
         start = offset + EVENT.size
         end = start + key_bytes + version_bytes
-        if end > len(row):
+        if end > size:
             raise InvalidRow(
                 f"a stored change event is truncated: it starts at offset {offset} and needs "
                 f"{end - start} bytes, but its database row has only {len(row)} bytes"

@@ -28,6 +28,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
+from kvorum_proto.wire.rules import TIMELINE_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.authorizer import Authorizer
@@ -96,11 +97,9 @@ class Batch:
     taken_at: float = 0.0
     """The time in seconds at which the entry was created; used for metrics."""
 
-    def payload(self) -> bytes:
-        """Return the payload of the Raft log entry for this batch: its encoded commands,
-        concatenated.
-        """
-        return b"".join(self.encoded)
+    def payload(self, prefix: bytes = b"") -> bytes:
+        """Return the payload of the batch's log entry: `prefix` and the encoded commands."""
+        return b"".join([prefix, *self.encoded])
 
 
 @dataclass(slots=True)
@@ -299,6 +298,9 @@ def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, 
         if submission.HasField("lease_keep_alive"):
             # Replace the id of each lease that the user may not renew with 0.
             has_changed |= authorizer.mask_forbidden_leases(submission)
+        elif level >= TIMELINE_LEVEL and submission.HasField("lease_revoke"):
+            authorizer.set_author(submission)
+            has_changed = True
         has_changed |= authorizer.drop_session(submission)
         if level >= LIMITS_LEVEL:
             has_changed |= authorizer.set_limits(submission)

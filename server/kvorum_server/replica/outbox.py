@@ -124,7 +124,13 @@ class Outbox:
         auditor: Auditor | None = None,
         moment: float = 0.0,
         arrived_at: float = 0.0,
+        wall_us: int = 0,
+        name_of: Callable[[int], str] = str,
     ) -> None:
+        self.wall_us = wall_us
+        """The Unix time in microseconds, or 0. It dates revisions, and must not decide anything."""
+        self.name_of = name_of
+        """Returns the name of the user with a given number."""
         self.budget = TurnBudget(Config()) if budget is None else budget
         self.auditor = Auditor((), is_on=False) if auditor is None else auditor
         self.moment = moment

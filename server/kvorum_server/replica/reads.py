@@ -17,7 +17,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
-from kvorum_proto.command_pb2 import LOCKED, Query, Result, Txn
+from kvorum_proto.command_pb2 import LOCKED, HistoryResult, Query, Result, Txn
 from kvorum_server.config import Config
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
@@ -330,12 +330,16 @@ class ReadQueue:
             if scan is None:
                 budget.rows -= self._first_slice_rows(read.query)
                 last_index, _ = replica.consensus.last
+                if read.query.HasField("time"):
+                    read.query.time.now_us = responses.outbox.wall_us
                 outcome = replica.machine.read(read.query, replica.log_time, last_index)
             else:
                 budget.rows -= self._config.scan_slice_rows
                 self._close(connection)
                 outcome = scan.advance() or scan
             if isinstance(outcome, Result):
+                if outcome.HasField("history"):
+                    _name_authors(outcome.history, responses.outbox.name_of)
                 self._finish(connection, request, read, outcome, responses)
             else:
                 read.scan = outcome
@@ -485,6 +489,13 @@ class ReadQueue:
         return requests
 
 
+def _name_authors(page: HistoryResult, name_of: Callable[[int], str]) -> None:
+    names = {user: name_of(user) for user in {change.author.user for change in page.changes}}
+    for change in page.changes:
+        if change.author.user:
+            change.author.name = names[change.author.user]
+
+
 def _may_scan(txn: Txn) -> bool:
     return any(compare.range_end for compare in txn.compares) or any(
         operation.range.range_end or operation.HasField("txn")
@@ -497,7 +508,7 @@ class ReadResponses:
     ``budget``, which limits how much the node reads before it turns to other work.
     """
 
-    __slots__ = ("_group", "_served", "budget", "count", "kept_alive", "moment", "of")
+    __slots__ = ("_group", "_served", "budget", "count", "kept_alive", "moment", "of", "outbox")
 
     def __init__(self, outbox: Outbox, group: GroupId) -> None:
         self.of: dict[int, tuple[list[int], list[bytes]]] = {}
@@ -506,6 +517,7 @@ class ReadResponses:
         """The client connections that must be sent a keep-alive (an empty reply), so that they do
         not time out during a long scan.
         """
+        self.outbox = outbox
         self.budget = outbox.budget
         self.moment = outbox.moment
         self._served = outbox.served

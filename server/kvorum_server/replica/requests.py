@@ -31,6 +31,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Proposed, Queried
 from kvorum_server.kv.admission import check_query_lengths
+from kvorum_server.kv.timeline import time_prefix
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import (
     Admitted,
@@ -388,7 +389,7 @@ class Requests:
             self._propose_batch(level, batch, outbox)
         if self._follow_ups_are_due or self._log_was_full:
             self._follow_ups_are_due = False
-            self._propose_follow_ups(level)
+            self._propose_follow_ups(level, outbox)
         if not self._is_collecting():
             self._batch_is_due = False
             for batch in self._batcher.take():
@@ -401,18 +402,19 @@ class Requests:
 
     def _propose_batch(self, level: int, batch: Batch, outbox: Outbox) -> None:
         batch.arrived_at, batch.taken_at = batch.arrived_at or outbox.arrived_at, outbox.moment
-        rejection = self._append(level, batch)
+        rejection = self._append(level, batch, outbox)
         if rejection is not None:
             self._reject_batch(batch, rejection, outbox)
 
-    def _append(self, level: int, batch: Batch) -> ProposeRejection | None:
-        outcome = self._replica.append(EntryKind.COMMANDS, level, batch.payload())
+    def _append(self, level: int, batch: Batch, outbox: Outbox) -> ProposeRejection | None:
+        payload = batch.payload(time_prefix(outbox.wall_us, level))
+        outcome = self._replica.append(EntryKind.COMMANDS, level, payload)
         if not isinstance(outcome, Entry):
             return outcome
         self._pending[outcome.index] = Pending(outcome.term, batch)
         return None
 
-    def _propose_follow_ups(self, level: int) -> None:
+    def _propose_follow_ups(self, level: int, outbox: Outbox) -> None:
         """Append to the Raft log the queued commands that this node generated itself, such as the
         next steps of two-phase commits. If the log is full, the remaining commands stay queued.
         """
@@ -420,7 +422,7 @@ class Requests:
         for admitted in self.follow_ups.values():
             self._urgent.add(THIS_NODE, admitted)
         for batch in self._urgent.take():
-            if self._append(level, batch) is not None:
+            if self._append(level, batch, outbox) is not None:
                 # Keep the commands. If they were dropped, this node would resend the requests that
                 # led to them, and those requests would fill the logs of other groups.
                 # Try again before every client batch, or clients would take all freed capacity.

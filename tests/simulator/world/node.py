@@ -413,7 +413,7 @@ class Node:
         self.later(idle_in + self._generator.randrange(1, TURN_DELAY), self._turn)
 
     def _turn(self) -> None:
-        effects = self.core.turn(self.clock())
+        effects = self.core.turn(self.clock(), wall_us=int(self.clock() * 1e6))
         self.world.observer.turn_finished(self, effects)
         duration = self._delay(int(self.world.options.turn_mean * self.slowness))
         self._busy_until = self.world.scheduler.now + duration + TURN_STEPS

@@ -12,6 +12,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.timeline import time_prefix
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
@@ -29,6 +30,7 @@ class Harness:
         self.config = config or Config()
         self.engine = engine or MemoryEngine()
         self.level = 2
+        self.wall_us = 0
         self.restart()
         self.stamp = self.machine.status().log_time
 
@@ -42,7 +44,8 @@ class Harness:
     def entry(self, *submissions: Submission, stamp: int | None = None) -> Entry:
         """Return the next log entry."""
         self.stamp = self.stamp + 10 if stamp is None else stamp
-        payload = CommandBatch(submissions=submissions).SerializeToString()
+        payload = time_prefix(self.wall_us, self.level)
+        payload += CommandBatch(submissions=submissions).SerializeToString()
         index = self.machine.status().applied_index + 1
         return Entry(index, 1, EntryKind.COMMANDS, self.stamp, self.level, payload)
 

@@ -1,0 +1,116 @@
+"""Records when and by whom each revision was written. From feature level 6.
+
+The leader puts its wall-clock time before the commands of a log entry. Each event row of that entry
+then ends with an ``EventTrailer``. Only ``timeline_queries`` uses these times.
+
+Clocks can be wrong, so the times may decrease. A *run* is a sequence of revisions whose times do
+not. Each trailer names the first revision of its run, so a time can be found by binary search.
+"""
+
+import struct
+from typing import Final
+
+from kvorum_proto.command_pb2 import Author, EventTrailer, Submission
+from kvorum_proto.wire.rules import TIMELINE_LEVEL
+from kvorum_server.kv.rows import EVENT_KEY, TRAILER_LENGTH, events_end
+from kvorum_server.storage.engine import RowSource
+from kvorum_server.storage.rows import Table, table_prefix
+
+ENTRY_TIME: Final = struct.Struct("<Bq")
+TIME_TAG: Final = 0x11
+"""The time is encoded as the reserved field 2 of ``CommandBatch``, so parsers skip it."""
+
+STEP_US_MAX: Final = 1_000_000
+"""After a backward step of up to this size, the previous time is repeated and the run continues."""
+
+NO_AUTHOR: Final = Author()
+EXPIRY: Final = Author(expired=True)
+
+
+def time_prefix(time_us: int, level: int) -> bytes:
+    """Return the bytes that precede the commands of an entry that is appended at `time_us`."""
+    return ENTRY_TIME.pack(TIME_TAG, time_us) if time_us > 0 and level >= TIMELINE_LEVEL else b""
+
+
+def trailer_of(row: bytes) -> EventTrailer:
+    """Return the trailer of the event row `row`. It is empty if the row has none."""
+    return EventTrailer.FromString(row[events_end(row) : -TRAILER_LENGTH.size])
+
+
+class Timeline:
+    """Builds the trailer of the log entry that is being applied."""
+
+    __slots__ = (
+        "_authors",
+        "_event_prefix",
+        "_first_revision",
+        "_last",
+        "_last_revision",
+        "_user",
+        "_user_author",
+        "_view",
+        "author",
+        "time_us",
+    )
+
+    def __init__(self, space: int, view: RowSource) -> None:
+        self._view = view
+        self._event_prefix = table_prefix(space, Table.EVENT)
+        self._authors: list[tuple[int, Author]] = []
+        self._first_revision = 0
+        self._last = EventTrailer()
+        self._last_revision = 0
+        self._user = 0
+        self._user_author: Author = NO_AUTHOR
+        self.time_us = 0
+        """The time of the entry, or 0 if it has none."""
+        self.author: Author = NO_AUTHOR
+        """The author of the command that is being applied."""
+
+    def begin_entry(self, payload: bytes, level: int, revision: int, compacted: int) -> None:
+        """Start an entry that follows `revision`. `compacted` is the compacted revision."""
+        self._first_revision = revision + 1
+        self._authors.clear()
+        has_time = level >= TIMELINE_LEVEL and len(payload) >= ENTRY_TIME.size
+        has_time = has_time and payload[0] == TIME_TAG
+        self.time_us = ENTRY_TIME.unpack_from(payload)[1] if has_time else 0
+        if revision == compacted:
+            # The result must not depend on compacted rows.
+            self._last, self._last_revision = EventTrailer(), revision
+        elif has_time and revision != self._last_revision:
+            row = self._view.get(self._event_prefix + EVENT_KEY.pack(revision, 0))
+            self._last = EventTrailer() if row is None else trailer_of(row)
+            self._last_revision = revision
+
+    def begin_command(self, arm: str, user: int, submission: Submission) -> None:
+        """Set `author` for a command of the type `arm` from the user with the number `user`."""
+        if arm == "lease_expire":
+            self.author = EXPIRY
+            return
+        if arm == "lease_revoke":
+            user = user or submission.author
+        if user != self._user:
+            self._user, self._user_author = user, Author(user=user) if user else NO_AUTHOR
+        self.author = self._user_author
+
+    def note(self, revision: int) -> None:
+        """Record that `author` has written `revision`."""
+        if self.author is not (self._authors[-1][1] if self._authors else NO_AUTHOR):
+            self._authors.append((revision, self.author))
+
+    def finish_entry(self, revision: int) -> bytes:
+        """Return the end of each event row of the entry, whose last revision is `revision`."""
+        if not self.time_us:
+            return b""
+        last, trailer = self._last, EventTrailer()
+        last_us: int = last.time_us
+        if last_us and self.time_us >= last_us - STEP_US_MAX:
+            trailer.time_us, trailer.run_start = max(self.time_us, last_us), last.run_start
+        else:
+            trailer.time_us, trailer.run_start = self.time_us, self._first_revision
+        for first, author in self._authors:
+            trailer.revisions.append(first)
+            trailer.authors.append(author)
+        self._last, self._last_revision = trailer, revision
+        encoded = trailer.SerializeToString(deterministic=True)
+        return encoded + TRAILER_LENGTH.pack(len(encoded))
