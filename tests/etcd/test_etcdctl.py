@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import hashlib
+import io
 import json
 import os
 import re
@@ -12,7 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from kvorum_proto.wire.backup_file import verify_backup
 from kvorum_server.config import Config
+from tests.etcd.differential.comparison import TAGGED
 from tests.integration.test_audit_log import Audit
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
@@ -385,6 +389,34 @@ async def test_watch_continues_after_its_token_becomes_invalid(tmp_path: Path) -
             assert await ctl.read(watch, 3) == ["PUT", "team/k", "after"]
 
 
+async def test_health_needs_any_user_and_snapshot_needs_the_backup_capability(
+    tmp_path: Path,
+) -> None:
+    file, audit = tmp_path / "snapshot.db", Audit(tmp_path)
+    async with (
+        guarded_cluster(tmp_path, 1, options=(*audit.options, *TAGGED)) as cluster,
+        cluster.client() as kv,
+    ):
+        url, node = f"https://{cluster.endpoints}", cluster.authority.node("n1")
+        nothing, backup = (
+            Etcdctl(url, "--cacert", cluster.ca, "--user", f"{user}:{PASSWORD}")
+            for user in ("nothing", "backup")
+        )
+        as_node = Etcdctl(url, "--cacert", node.ca, "--cert", node.certificate, "--key", node.key)
+        assert "is healthy" in await nothing.run("endpoint health")
+        for ctl in (nothing, as_node):
+            assert Config().etcd_api_version in await ctl.run("endpoint status")
+            assert await ctl.run("alarm list") == ""
+        assert "permission denied" in await nothing.run(f"snapshot save {file}")
+        for number in range(4):
+            await kv.put(f"large/{number}", bytes(1 << 20))
+        assert "Snapshot saved" in await backup.run(f"snapshot save {file}")
+        await audit.line(user="backup", act="etcdserverpb.Maintenance/Snapshot", outcome="done")
+    data = file.read_bytes()
+    assert (len(data) % 512, data[-32:]) == (32, hashlib.sha256(data[:-32]).digest())
+    assert verify_backup(io.BytesIO(data), "snapshot.db").items == 5
+
+
 # --- Commands whose output depends on the cluster ---
 
 
@@ -469,6 +501,5 @@ async def test_unsupported_commands_name_the_remedy(tmp_path: Path) -> None:
         ctl = Etcdctl(cluster.endpoints)
         assert "kvorum member add" in await ctl.run("member add n4 --peer-urls http://127.0.0.1:1")
         assert "kvorum verify" in await ctl.run("endpoint hashkv")
-        assert "kvorum backup save" in await ctl.run(f"snapshot save {tmp_path / 'snapshot'}")
         await ctl.run("user add root:secret")
         assert re.search("auth cannot be enabled yet: .* TLS", await ctl.run("auth enable"))

@@ -21,9 +21,17 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum import Compacted
+from kvorum_cli.main import run
 from kvorum_proto.net.tls import TlsFiles
+from tests.etcd.test_etcdctl import Etcdctl
 from tests.kit.api_server import ApiClient, ApiError, ApiServer, Object, config_map
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, NodeProcess, eventually
+from tests.kit.cluster import (
+    WAIT_TIMEOUT_SECONDS,
+    Cluster,
+    NodeProcess,
+    eventually,
+    running_cluster,
+)
 from tests.kit.guarded import GuardedCluster
 from tests.kit.programs import require
 
@@ -66,7 +74,7 @@ async def add_user(cluster: GuardedCluster) -> TlsFiles:
     """Create a user without a password for the API server, and return its certificate."""
     async with cluster.client() as kv:
         await kv.add_role("kubernetes")
-        await kv.grant("kubernetes", prefix="", read=True, write=True, capabilities=["status"])
+        await kv.grant("kubernetes", prefix="", read=True, write=True)
         await kv.add_user(USER, roles=["kubernetes"])
     return cluster.authority.user(USER)
 
@@ -334,6 +342,56 @@ async def test_consistent_lists_are_served_from_the_watch_cache(cached: Installa
             assert int(version_of(listed)) >= int(version_of(other))
         after = await consistent_reads(api)
     assert after == {"true": before["true"], "false": before["false"] + lists}
+
+
+async def stored_objects(api: ApiClient) -> dict[str, list[Object]]:
+    """Return the objects of every listable resource, except those that change on their own."""
+    groups = (await api.call("GET", "/apis"))["groups"]
+    bases = ["/api/v1", *(f"/apis/{one['preferredVersion']['groupVersion']}" for one in groups)]
+    return {
+        path: (await api.call("GET", path))["items"]
+        for base in bases
+        for resource in (await api.call("GET", base))["resources"]
+        if "watch" in resource["verbs"] and resource["name"] not in ("events", "leases")
+        for path in [f"{base}/{resource['name']}"]
+    }
+
+
+async def test_cluster_restored_from_etcdctl_snapshot_has_all_objects(tmp_path: Path) -> None:
+    def identities(objects: dict[str, list[Object]]) -> set[tuple[str, str]]:
+        return {(path, one["metadata"]["uid"]) for path in objects for one in objects[path]}
+
+    file, path = tmp_path / "snapshot.db", "/api/v1/namespaces/default/configmaps"
+    program, restored = require("kube-apiserver"), Cluster(tmp_path / "restored", 1)
+    async with running_cluster(tmp_path) as cluster:
+        with ApiServer(program, tmp_path / "old", cluster.endpoints, [NO_CACHE]).started() as old:
+            await old.ready()
+            async with old.client() as api:
+                await create_all(api, path, [config_map(f"c{n}", "x" * 20_000) for n in range(100)])
+                before = await stored_objects(api)
+        leader = await cluster.leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        assert "Snapshot saved" in await Etcdctl(follower.address).run(f"snapshot save {file}")
+
+    (node,) = restored.nodes
+    node.data.parent.mkdir(exist_ok=True)
+    restore = ["backup", "restore", str(file), "--data", str(node.data), "--name", node.name]
+    restore += ["--initial-cluster", restored.initial, "--token", "drill", "--replicas", "1"]
+    assert run(["backup", "inspect", str(file)]) == run(restore) == 0
+    with contextlib.ExitStack() as stack:
+        stack.callback(restored.end)
+        restored.start()
+        await restored.ready()
+        new = ApiServer(program, tmp_path / "new", restored.endpoints)
+        stack.enter_context(new.started())
+        await new.ready()
+        async with new.client() as api:
+            after = await stored_objects(api)
+            await api.call("POST", path, config_map("later"))
+    assert identities(before) <= identities(after)
+    saved = [one for one in before["/api/v1/configmaps"] if "value" in one["data"]]
+    assert len(saved) == 100
+    assert all(one in after["/api/v1/configmaps"] for one in saved)
 
 
 async def kill_as_leader(cluster: Cluster, node: NodeProcess) -> None:

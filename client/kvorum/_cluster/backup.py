@@ -16,6 +16,7 @@ import io
 import time
 from collections.abc import (
     AsyncIterator,
+    Awaitable,
     Callable,
     Collection,
     Coroutine,
@@ -146,6 +147,13 @@ class BackupMethods(KeyValue):
         return await _Backup(self._caller, file, source, without, progress, timeout).run()
 
 
+async def stream_backup(
+    caller: Caller, file: BackupFile, drain: Callable[[], Awaitable[None]]
+) -> None:
+    """Write a backup to `file`, and await `drain` after each chunk, for flow control."""
+    await _Backup(caller, file, "", (), None, None, drain).run()
+
+
 class _Backup:
     """Holds the state of a running backup, which copies each partition's snapshot to one file."""
 
@@ -157,7 +165,9 @@ class _Backup:
         without: Collection[int],
         progress: Callable[[int, int], None] | None,
         timeout: Duration | None,
+        drain: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._drain = drain
         self._caller = caller
         self._file = file
         self._writer = BackupWriter(file.write)
@@ -331,6 +341,8 @@ class _Backup:
         with self._translate_errors(opened.endpoint):
             while not (chunk := await self._next(opened.stream)).last:
                 self._write_chunk(chunk, opened.endpoint)
+                if self._drain is not None:
+                    await self._drain()
 
     async def _confirm(self, opened: _Opened) -> None:
         """Notify a node that the backup file is complete, so that the node records the backup's

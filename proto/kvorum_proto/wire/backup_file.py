@@ -2,7 +2,7 @@
 
 ::
 
-    file     = preamble  block*
+    file     = preamble  block*  [padding  sha256 (32)]
     preamble = magic (8)  format (4)
     block    = kind (1)  count (4)  length (4)  payload (length)  digest (16)
     item     = key length (4)  value length (4)
@@ -22,6 +22,9 @@ A block's digest is the BLAKE2b-128 of the previous digest and the block's other
 starts with the digest of the preamble. It detects lost, duplicated, reordered and foreign blocks as
 well as flipped bits. The trailer detects truncation between blocks. Its digest depends on every
 byte and serves as the checksum of the backup.
+
+A file from etcd's ``Snapshot`` call continues after the trailer, as etcdctl requires: zero bytes up
+to a multiple of 512 bytes, then the SHA-256 of everything before it.
 
 For any file contents, reading raises only :class:`BackupError`, apart from I/O errors.
 """
@@ -55,6 +58,8 @@ so the damaged file is rejected immediately.
 
 PIECE_BYTES = 4 << 20
 DIGEST_BYTES = 16
+SHA256_BYTES = 32
+ETCD_ALIGNMENT = 512
 
 PREAMBLE = struct.Struct(">8sI")
 BLOCK_HEAD = struct.Struct(">BII")
@@ -249,6 +254,11 @@ def checksum_of(payload: bytes) -> bytes:
     return hashlib.blake2b(payload, digest_size=DIGEST_BYTES).digest()
 
 
+def etcd_padding(size_bytes: int) -> bytes:
+    """Return the padding of a backup of `size_bytes` in a file from etcd's ``Snapshot`` call."""
+    return bytes(-size_bytes % ETCD_ALIGNMENT)
+
+
 def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
     """Return the digest of a backup file block, which also covers the digest of the previous block.
 
@@ -357,10 +367,11 @@ class BackupReader:
         """
         if file.seekable():
             self.size_bytes = file.seek(0, 2)
-            file.seek(max(0, self.size_bytes - DIGEST_BYTES))
+            file.seek(max(0, _trailer_end(file, self.size_bytes) - DIGEST_BYTES))
             self.stated_checksum = file.read(DIGEST_BYTES)
             file.seek(0)
         self._offset = 0
+        self._sha256 = hashlib.sha256()
         self._digest = self._read_preamble()
         self._counts: list[BackupCount] = []
         self.header = self._read_header()
@@ -431,6 +442,7 @@ class BackupReader:
                 "1",
             )
         self._offset = len(preamble)
+        self._sha256.update(preamble)
         return checksum_of(preamble)
 
     def _read_header(self) -> BackupHeader:
@@ -473,6 +485,8 @@ class BackupReader:
                 start,
                 "the checksum of a block in the backup file does not match the block's contents",
             )
+        for part in (head, payload, digest):
+            self._sha256.update(part)
         self._digest = digest
         self._offset = start + BLOCK_HEAD.size + length + DIGEST_BYTES
         return kind, count, payload
@@ -491,7 +505,17 @@ class BackupReader:
                 "the file contains",
             )
         self.stated_checksum = self._digest
-        if more := sum(map(len, self._pieces(sys.maxsize))):
+        padding = etcd_padding(self._offset)
+        footer = b"".join(self._pieces(len(padding) + SHA256_BYTES))
+        more = len(footer) + sum(map(len, self._pieces(sys.maxsize)))
+        if more == len(padding) + SHA256_BYTES:
+            self._sha256.update(padding)
+            if footer != padding + self._sha256.digest():
+                raise self._corrupt(
+                    self._offset, "the SHA-256 at the end of the file does not match its contents"
+                )
+            self._offset += more
+        elif more:
             raise self._corrupt(
                 self._offset,
                 f"{more} unexpected bytes follow the trailer, which must be the end of the backup "
@@ -508,6 +532,20 @@ class BackupReader:
 
     def _corrupt(self, offset: int, reason: str) -> CorruptBackup:
         return CorruptBackup(self.name, offset, reason)
+
+
+def _trailer_end(file: BinaryIO, size_bytes: int) -> int:
+    """Return the position after the trailer of a seekable `file`, without verifying the file."""
+    offset: int = PREAMBLE.size
+    while size_bytes % ETCD_ALIGNMENT == SHA256_BYTES and offset + BLOCK_HEAD.size < size_bytes:
+        file.seek(offset)
+        kind, _, length = BLOCK_HEAD.unpack(file.read(BLOCK_HEAD.size))
+        offset += BLOCK_HEAD.size + length + DIGEST_BYTES
+        if kind == BlockKind.TRAILER:
+            return offset
+        if not length:  # corruption; a file of zeros would be read in tiny steps
+            break
+    return size_bytes
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
+from kvorum_server.etcd.snapshot import serve_snapshot
 from kvorum_server.events import TransferRequested
 from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.statuses import NO_LEADER, TIMED_OUT, etcd_failure
@@ -38,7 +39,7 @@ A node needs to ask when it serves etcd's ``Status`` call but has no replica of 
 
 
 class MaintenanceService:
-    """Reports the node's status and alarms, frees its disk space, and transfers leadership."""
+    """Reports the node's status and alarms, frees disk space, saves backups, moves leadership."""
 
     def __init__(
         self,
@@ -58,9 +59,7 @@ class MaintenanceService:
             "MoveLeader": unary(etcd.MoveLeaderRequest, self._move_leader),
             "Hash": unimplemented(NO_HASHES),
             "HashKV": unimplemented(NO_HASHES),
-            "Snapshot": unimplemented(
-                "snapshots in etcd's file format are not available; run 'kvorum backup save FILE'"
-            ),
+            "Snapshot": EtcdMethod(serve_snapshot, is_endless=True),
             "Downgrade": unimplemented(
                 "etcd's versions do not apply to this cluster; 'kvorum cluster level' shows its "
                 "feature level, which determines the releases that can run in it"

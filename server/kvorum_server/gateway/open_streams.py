@@ -127,7 +127,7 @@ class OpenStreams:
     def check_credentials(self) -> None:
         """End the calls whose credentials are no longer valid."""
         for (method, caller, is_anonymous), calls in list(self._calls.items()):
-            error = self._guard.authorize(method, caller)
+            error = self._guard.authorize(method, caller, True)
             if error is None and is_anonymous and self._guard.identity(caller) is not None:
                 error = Error(
                     code=UNAVAILABLE,

@@ -51,6 +51,9 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "etcdserverpb.Lease/*": ANY_USER,
     "etcdserverpb.Cluster/*": ANY_USER,
     "etcdserverpb.Maintenance/*": "status",
+    "etcdserverpb.Maintenance/Status": ANY_USER,
+    "etcdserverpb.Maintenance/Alarm": ANY_USER,
+    "etcdserverpb.Maintenance/Snapshot": "backup",
     "etcdserverpb.Maintenance/Defragment": "members",
     "etcdserverpb.Maintenance/MoveLeader": "members",
     "etcdserverpb.Auth/*": ANY_USER,
@@ -83,6 +86,9 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
 ``/`` matches the dashboard's login and static files, which contain no cluster data. gRPC reflection
 is public because it exposes only the public schema, and grpcurl calls it before logging in.
 """
+
+ETCD_HEALTH_METHODS = ("etcdserverpb.Maintenance/Status", "etcdserverpb.Maintenance/Alarm")
+"""Like the methods that need ``status``, these also accept the certificate of a node."""
 
 
 class AuditWriter(Protocol):
@@ -213,7 +219,7 @@ class CallGuard:
         """
         required = requirement_of(method)
         # A node reads the status of others, also before it joins their cluster.
-        node = caller.names.node if required == "status" else ""
+        node = caller.names.node if required == "status" or method in ETCD_HEALTH_METHODS else ""
         if isinstance(required, NoLogin) or (node and not self._access.is_removed_node(node)):
             return None
         error, identity = None, self._access.identify(caller.names.user, caller.token)

@@ -1,5 +1,6 @@
 """Tests for the backup file format: round trips and detection of corrupt or modified files."""
 
+import hashlib
 import io
 import itertools
 from collections.abc import Sequence
@@ -351,3 +352,18 @@ def test_malformed_leases_are_rejected() -> None:
 def test_arbitrary_bytes_raise_only_backup_error(data: bytes) -> None:
     for start in (b"", PLAIN, WITH_HEADER):
         assert isinstance(refused(start + data), BackupError)
+
+
+def test_etcd_footer_is_verified_and_does_not_change_the_checksum() -> None:
+    for size in range(512):  # every length of the padding
+        data = written([[BackupItem(b"k", bytes(size), 2, 2, 1, 0)]])
+        padded = data + bytes(-len(data) % 512)
+        snapshot = padded + hashlib.sha256(padded).digest()
+        for file in (data, snapshot):
+            assert BackupReader(io.BytesIO(file), "a").stated_checksum == data[-DIGEST_BYTES:]
+            assert verify_backup(io.BytesIO(file), "a").size_bytes == len(file)
+        for position in (len(data), len(snapshot) - 1):
+            changed = bytearray(snapshot)
+            changed[position] ^= 1
+            assert "SHA-256" in str(refused(bytes(changed)))
+        assert "unexpected bytes" in str(refused(snapshot[:-1]))

@@ -57,7 +57,6 @@ async def test_unsupported_calls_name_a_kvorum_command(tmp_path):
             ("kvorum member add", etcd.MemberAdd(pb.MemberAddRequest())),
             ("kvorum verify", etcd.Hash(pb.HashRequest())),
             ("kvorum verify", etcd.HashKV(pb.HashKVRequest())),
-            ("kvorum backup save", etcd.Snapshot(pb.SnapshotRequest()).read()),
             ("kvorum cluster level", etcd.Downgrade(pb.DowngradeRequest())),
             ("kvorum doctor", etcd.Alarm(pb.AlarmRequest(action="ACTIVATE", alarm="NOSPACE"))),
         ]
