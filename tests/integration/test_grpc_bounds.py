@@ -232,11 +232,16 @@ async def test_cancelled_writes_count_until_they_are_answered(tmp_path: Path) ->
             for node in cluster.nodes:
                 if node is not leader:
                     node.signal(signal.SIGSTOP)
-            for _ in range(300):
+            probes = []
+            for number in range(300):
                 response = client.start(PUT)
                 await upload(client, response, message(request), end=True)
                 client.reset(response)
-            assert BUSY in {response.error for response in responses_of([client])}
+                if number % 50 == 49:  # alone, these few writes would all be admitted
+                    probes.append(client.start(PUT, [("grpc-timeout", "600m")]))
+                    await upload(client, probes[-1], message(request), end=True)
+            await client.wait_until(lambda: all(probe.is_over for probe in probes))
+            assert BUSY in {probe.error for probe in probes}
             assert memory_mib(leader, "VmHWM") - before < REQUESTS_MIB
             for node in cluster.nodes:
                 node.signal(signal.SIGCONT)

@@ -111,7 +111,8 @@ class ClusterRequest(Pending):
         call = self.call
         if call is None:
             return True
-        if self.is_local or call.carriers:
+        # The replica's own limit counts a local read, and a cancelled one is then not decoded.
+        if (self.is_local and isinstance(call, CommandCall)) or call.carriers:
             now = asyncio.get_running_loop().time()
             call.deadline = min(call.deadline, now + CANCELLED_SECONDS)
             return False
