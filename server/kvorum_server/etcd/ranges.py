@@ -270,7 +270,7 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
             result = await context.query(query)
             if (result.get.revision or result.range.revision) >= reported:
                 return result
-            query.consistency = wire.Query.LINEARIZABLE
+        query.consistency = wire.Query.LINEARIZABLE
     return await context.query(query)
 
 
