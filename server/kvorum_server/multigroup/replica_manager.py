@@ -554,7 +554,9 @@ class ReplicaManager:
             replica.transfers.sharers = sending
             replica.transfers.engine_is_behind = tick.engine_is_behind
             replica.requests.stopping = self.stopping
-            replica.consensus.watched = self._watches.is_watched(replica.group)
+            # Followers authorize reads with their own catalog, so it must not lag by a tick.
+            is_catalog = replica.group == CATALOG_GROUP
+            replica.consensus.watched = is_catalog or self._watches.is_watched(replica.group)
             replica.free_bytes, replica.resume_bytes = free_bytes, resume
             replica.quota_rejection = self.quota.rejection
             replica.consensus.advance_to(ticks - 1)
