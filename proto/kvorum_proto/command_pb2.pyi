@@ -79,7 +79,7 @@ UNAUTHENTICATED: ErrorCode
 UNCERTAIN: ErrorCode
 
 class Submission(_message.Message):
-    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas")
+    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas", "renew_tokens")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_BELOW_FIELD_NUMBER: _ClassVar[int]
@@ -137,6 +137,7 @@ class Submission(_message.Message):
     ROTATE_TOKEN_KEY_FIELD_NUMBER: _ClassVar[int]
     RECORD_BACKUP_FIELD_NUMBER: _ClassVar[int]
     SET_REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    RENEW_TOKENS_FIELD_NUMBER: _ClassVar[int]
     session: int
     sequence: int
     acknowledged_below: int
@@ -194,7 +195,8 @@ class Submission(_message.Message):
     rotate_token_key: RotateTokenKey
     record_backup: RecordBackup
     set_replicas: SetReplicas
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., may_reserve: bool = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ...) -> None: ...
+    renew_tokens: RenewTokens
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., may_reserve: bool = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ...) -> None: ...
 
 class UserLimits(_message.Message):
     __slots__ = ("sessions_max", "leases_max", "is_administrator")
@@ -888,6 +890,20 @@ class RecordBackup(_message.Message):
     replaces: float
     def __init__(self, group: _Optional[int] = ..., at: _Optional[float] = ..., replaces: _Optional[float] = ...) -> None: ...
 
+class RenewTokens(_message.Message):
+    __slots__ = ("renewals",)
+    RENEWALS_FIELD_NUMBER: _ClassVar[int]
+    renewals: _containers.RepeatedCompositeFieldContainer[TokenRenewal]
+    def __init__(self, renewals: _Optional[_Iterable[_Union[TokenRenewal, _Mapping]]] = ...) -> None: ...
+
+class TokenRenewal(_message.Message):
+    __slots__ = ("claims", "end")
+    CLAIMS_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    claims: bytes
+    end: int
+    def __init__(self, claims: _Optional[bytes] = ..., end: _Optional[int] = ...) -> None: ...
+
 class AuthState(_message.Message):
     __slots__ = ("enabled", "token_key", "last_number", "version")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
@@ -955,7 +971,7 @@ class Get(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Range(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout")
+    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -965,6 +981,7 @@ class Range(_message.Message):
     COUNT_ONLY_FIELD_NUMBER: _ClassVar[int]
     WITH_TOTAL_FIELD_NUMBER: _ClassVar[int]
     ETCD_LAYOUT_FIELD_NUMBER: _ClassVar[int]
+    INCLUDES_COMPACTED_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -974,7 +991,8 @@ class Range(_message.Message):
     count_only: bool
     with_total: bool
     etcd_layout: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ...) -> None: ...
+    includes_compacted: bool
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
     __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only")

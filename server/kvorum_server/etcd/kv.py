@@ -1,6 +1,6 @@
 """Implements etcd's ``KV`` service: range reads, puts, deletes, txns and compaction."""
 
-from kvorum import KvorumError, UnknownOutcome
+from kvorum import Compacted, KvorumError, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.clients.reclaim_service import ReclaimService
@@ -86,7 +86,26 @@ class KvService:
         fill_txn(batch.submissions.add().txn, request, context.keyspace)
         if context.backend.identity is not None:
             await _authorize_past_reads(context, operations)
-        is_read_only = all(operation.HasField("request_range") for operation in operations)
+        reads = [one.request_range for one in operations if one.HasField("request_range")]
+        is_read_only = len(reads) == len(operations)
+        if not reads:
+            return await self._run_txn(context, request, batch, is_read_only)
+        while True:
+            try:
+                with context.keyspace.hold_history():
+                    return await self._run_txn(context, request, batch, is_read_only)
+            except Compacted:
+                # A replica on another node has no hold, so it may have served the reads too late.
+                if not is_read_only or any(read.revision > 0 for read in reads):
+                    raise
+
+    async def _run_txn(
+        self,
+        context: Context,
+        request: etcd.TxnRequest,
+        batch: wire.CommandBatch,
+        is_read_only: bool,
+    ) -> etcd.TxnResponse:
         if is_read_only:
             result = await _run_read_only(context, batch)
         else:

@@ -315,6 +315,7 @@ async def _read_past_page(
 ) -> wire.RangeResult:
     """Read the first page of `span` at its revision, from the local replica if it has that."""
     query = _range_query(span, selection)
+    query.range.includes_compacted = True  # the revision was readable when the request started
     if not 0 < context.keyspace.local_revision < span.revision:
         query.consistency = wire.Query.STALE
     return (await context.query(query)).range

@@ -77,14 +77,20 @@ class Cleaner:
         "_cursor_key",
         "_event_prefix",
         "_history_prefix",
+        "_holds",
         "_last_kept",
         "_overlay",
         "_space",
         "copy_bytes_max",
+        "intact_revision",
         "visited_revision",
     )
 
-    def __init__(self, space: int, overlay: Overlay) -> None:
+    def __init__(self, space: int, overlay: Overlay, compacted_revision: int) -> None:
+        self.intact_revision = compacted_revision
+        """The oldest revision of which no row has been deleted."""
+        self._holds: dict[int, int] = {}
+        """The number of holds on each revision."""
         self._overlay = overlay
         self._space = space
         self._event_prefix = table_prefix(space, Table.EVENT)
@@ -106,6 +112,16 @@ class Cleaner:
         this key, so that it does not visit them again.
         """
 
+    def hold(self, compacted_revision: int) -> None:
+        """Keep the rows of later compactions until :meth:`release`."""
+        self._holds[compacted_revision] = self._holds.get(compacted_revision, 0) + 1
+
+    def release(self, compacted_revision: int) -> None:
+        """Undo one :meth:`hold`."""
+        self._holds[compacted_revision] -= 1
+        if not self._holds[compacted_revision]:
+            del self._holds[compacted_revision]
+
     def advance(self, compacted_revision: int, events_max: int) -> bool:
         """Delete one batch of the history that compaction at `compacted_revision` has made
         obsolete. Return whether more may be left.
@@ -113,6 +129,11 @@ class Cleaner:
         `events_max` is the approximate batch size, as a number of past changes to keys. A change
         with a large value counts as several.
         """
+        self.intact_revision = min(self._holds) if self._holds else compacted_revision
+        has_more = self._delete_batch(self.intact_revision, events_max)
+        return has_more or self.intact_revision < compacted_revision
+
+    def _delete_batch(self, compacted_revision: int, events_max: int) -> bool:
         if self._cleared_revision == compacted_revision:
             return False
         assert compacted_revision > self._cleared_revision, (

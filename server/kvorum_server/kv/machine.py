@@ -93,7 +93,6 @@ class KvMachine:
 
     __slots__ = (
         "_admission",
-        "_cleaner",
         "_config",
         "_format",
         "_group",
@@ -117,6 +116,7 @@ class KvMachine:
         "_transactions",
         "_versions",
         "changes",
+        "cleaner",
         "effort",
         "hash_due",
         "pacing",
@@ -164,14 +164,21 @@ class KvMachine:
         self._transactions = transactions = Transactions(
             group, space, overlay, self._versions, self._operations, self._leases, locks, config
         )
+        self.cleaner = Cleaner(space, overlay, meta.compacted_revision)
         self._queries = Queries(
-            self._versions, self._leases, history, engine, config, transactions, tokens
+            self._versions,
+            self._leases,
+            history,
+            self.cleaner,
+            engine,
+            config,
+            transactions,
+            tokens,
         )
         self._admission = Admission(config, tokens)
         self._sessions = SessionTable(space, overlay, config)
         self._request_ids = RequestIds(space, overlay, config)
-        self._cleaner = Cleaner(space, overlay)
-        self.pacing = DeletePacing(self._versions, self._cleaner)
+        self.pacing = DeletePacing(self._versions, self.cleaner)
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._limits = NO_LIMITS
@@ -587,7 +594,7 @@ class KvMachine:
 
     def collect_garbage(self) -> bool:
         """Delete one batch of compacted key history from storage. Return False if none is left."""
-        return self._cleaner.advance(
+        return self.cleaner.advance(
             self._versions.compacted_revision, self._config.compaction_slice_rows
         )
 

@@ -24,6 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
+from kvorum_server.kv.compaction import Cleaner
 from kvorum_server.kv.footprint import footprint_of_range
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import LeaseState, LeaseTable
@@ -42,6 +43,7 @@ class Queries:
     """Runs read-only queries against the key-value state of one Raft group."""
 
     __slots__ = (
+        "_cleaner",
         "_config",
         "_counts",
         "_engine",
@@ -60,6 +62,7 @@ class Queries:
         versions: Versions,
         leases: LeaseTable,
         history: History,
+        cleaner: Cleaner,
         engine: Engine,
         config: Config,
         transactions: Transactions,
@@ -70,6 +73,7 @@ class Queries:
         self._versions = versions
         self._leases = leases
         self._history = history
+        self._cleaner = cleaner
         self._engine = engine
         self._config = config
         self._tokens = tokens
@@ -201,7 +205,10 @@ class Queries:
             raise Rejection(ErrorCode.INVALID_REQUEST, "the key is empty")
         if self._tokens is not None and not query.range_end:
             check_token(query.key, self._tokens)
-        if query.revision:
+        if query.revision and not (
+            query.includes_compacted
+            and self._cleaner.intact_revision <= query.revision <= versions.revision
+        ):
             check_revision(versions, query.revision)
         counts_all = (
             query.count_only

@@ -285,3 +285,32 @@ def test_txn_operation_limit_follows_the_option():
     assert count_operations(request, Config(transaction_operations_max=200)) == 200
     with pytest.raises(errors.EtcdError, match="too many operations"):
         count_operations(request, Config(transaction_operations_max=199))
+
+
+@pytest.mark.parametrize("writes", [[], [put(b"k001", b"new")]], ids=["reading", "writing"])
+async def test_txn_compacted_before_its_reads_are_complete_succeeds(tmp_path, monkeypatch, writes):
+    fill_from_history = ranges.RangeReader.fill_from_history
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names, compactions = await fill(served, 10), []
+
+        async def compact_first(*arguments):
+            for name in names:
+                await served.kv.delete(name)
+            revision = await served.kv.current_revision()
+            await served.kv.compact(revision)
+            for _ in range(3):
+                served.node.core.manager.cleanup.advance()
+            request = pb.RangeRequest(**ALL, revision=revision - 1)
+            assert await failure(served.etcd.Range(request)) == as_reported(statuses.COMPACTED)
+            physical = pb.CompactionRequest(revision=revision + 1, physical=True)
+            await served.kv.put("other", "")
+            compactions.append(served.etcd.Compact(physical))
+            await fill_from_history(*arguments)
+
+        monkeypatch.setattr(ranges.RangeReader, "fill_from_history", compact_first)
+        operations = [get(**ALL, limit=1), *writes, get(**ALL)]
+        response = await served.etcd.Txn(pb.TxnRequest(success=operations))
+        limited, whole = (response.responses[index].response_range for index in (0, -1))
+        assert (keys(limited), limited.count, keys(whole)) == (names[:1], 10, names)
+        assert whole.kvs[1].value == (b"new" if writes else b"v")
+        await compactions[0]  # the hold has ended

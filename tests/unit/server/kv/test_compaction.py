@@ -148,7 +148,7 @@ def test_events_of_compacted_revision_are_readable_after_skipping_revisions(
 
 
 def test_cleaner_without_garbage_reports_no_work() -> None:
-    cleaner = Cleaner(1, Overlay(MemoryEngine()))
+    cleaner = Cleaner(1, Overlay(MemoryEngine()), 0)
     assert not cleaner.advance(0, 1)
     assert not cleaner.advance(5, 1)
     assert not cleaner.advance(5, 1)
