@@ -20,6 +20,16 @@ from kvorum_proto.kv_pb2 import PartitionTable, WatchCreate, WatchEvent
 SEPARATOR = b"/"
 NAMESPACE_BYTES_MAX = 256
 
+RangeMessage = (
+    wire.Range
+    | wire.DeleteRange
+    | wire.Compare
+    | wire.RangeRead
+    | wire.HistoryQuery
+    | wire.TimeQuery
+    | WatchCreate
+)
+
 
 class Namespace:
     """Adds a namespace's key prefix to requests and strips it from responses.
@@ -112,6 +122,10 @@ class Namespace:
                 sent.get.key = self.key(sent.get.key)
             case "range":
                 self._send_range(sent.range)
+            case "history":
+                self._send_range(sent.history)
+            case "time":
+                self._send_range(sent.time)
             case "txn":
                 self._send_txn(sent.txn)
             case "validate":
@@ -167,10 +181,7 @@ class Namespace:
             self._send_range(scan)
         self._send_operations(part.writes)
 
-    def _send_range(
-        self,
-        message: wire.Range | wire.DeleteRange | wire.Compare | wire.RangeRead | WatchCreate,
-    ) -> None:
+    def _send_range(self, message: RangeMessage) -> None:
         message.key, message.range_end = self.range(message.key, message.range_end)
 
     # --- Responses ---
@@ -196,6 +207,8 @@ class Namespace:
                 for item in result.range.etcd_items.kvs:
                     item.key = self._strip(item.key)
                 result.range.next_key = self._strip(result.range.next_key)
+            case "history":
+                self._strip_items(change.item for change in result.history.changes)
             case "txn":
                 for step in result.txn.results:
                     self.answer(step)

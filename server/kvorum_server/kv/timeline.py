@@ -34,7 +34,9 @@ def time_prefix(time_us: int, level: int) -> bytes:
 
 def trailer_of(row: bytes) -> EventTrailer:
     """Return the trailer of the event row `row`. It is empty if the row has none."""
-    return EventTrailer.FromString(row[events_end(row) : -TRAILER_LENGTH.size])
+    # Not one slice: the compiled core fails on a slice whose start is after its end.
+    tail = row[events_end(row) :]
+    return EventTrailer.FromString(tail[: -TRAILER_LENGTH.size] if tail else b"")
 
 
 class Timeline:
