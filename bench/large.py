@@ -114,7 +114,7 @@ def memory_bound_bytes(size_bytes: int) -> int:
     config = Config()
     caches = config.row_cache_bytes + config.block_cache_bytes
     log = 2 * (config.log_bytes_max + config.checkpoint_bytes)
-    indexes = min(size_bytes // 100, 180_000_000)
+    indexes = min(size_bytes // 100, 720_000_000)
     return 129 * MIB + caches + 7 * config.memtable_bytes + log + indexes
 
 

@@ -383,7 +383,7 @@ class Config:
     snapshot_chunk_bytes: int = _option(256 * KIB, "Size of a snapshot chunk.", 1)
     snapshot_window: int = _option(4, "Maximum chunks of a snapshot in flight.", 1)
     snapshot_bytes_per_second: int = _option(
-        8 * MIB,
+        64 * MIB,
         "Total rate at which a node sends snapshots to new replicas; exceeded if a replica could "
         "not catch up otherwise. A higher rate moves partitions sooner; a lower rate leaves more "
         "capacity for clients.",

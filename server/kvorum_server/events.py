@@ -20,7 +20,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.auditor import AuditRecord
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.storage.record import Record
-from kvorum_server.types import Envelope, GroupId, NodeId, ReplicaId
+from kvorum_server.types import DiskRead, Envelope, GroupId, NodeId, ReplicaId
 
 # --- Events ---
 
@@ -167,6 +167,14 @@ class Flushed:
 
 
 @dataclass(frozen=True, slots=True)
+class RowsRead:
+    """Threads have completed ``read``. ``rows`` has one element for each of its keys."""
+
+    read: DiskRead
+    rows: list[bytes | None]
+
+
+@dataclass(frozen=True, slots=True)
 class Bootstrapped:
     """This node, which has no data yet, has received the new cluster's initial configuration."""
 
@@ -235,6 +243,7 @@ Event = (
     | BackpressureOff
     | Appended
     | Flushed
+    | RowsRead
     | Bootstrapped
     | JoinRequested
     | TransferRequested
@@ -365,6 +374,7 @@ class Effects:
         The node must run the flush in a thread, and then pass a ``Flushed`` event with this id to
         the ``ReplicaManager``.
         """
+        self.reads: list[DiskRead] = []
         self.transitions: list[Transition] = []
         self.served: list[Served] = []
         self.audit_records: list[AuditRecord] = []

@@ -13,9 +13,12 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from google.protobuf.message import DecodeError
+
 from kvorum_proto.command_pb2 import CommandBatch, Error, Query, Result, Submission
 from kvorum_server.storage.errors import StorageError
-from kvorum_server.types import FEATURE_LEVEL, Entry, GroupId
+from kvorum_server.storage.time_slice import TimeSlice
+from kvorum_server.types import FEATURE_LEVEL, DiskRead, Entry, GroupId
 
 HASH_FORMAT = 2
 """Version of the state hash (see ``state_hash.py``). Increment it if the rows or method change.
@@ -119,6 +122,32 @@ class RunningScan(Protocol):
         ...
 
 
+class RunningPrefetch(Protocol):
+    """Reads the rows that commands or queries will need, without blocking the event loop.
+
+    The rows are valid only until the state machine applies another entry.
+    """
+
+    has_waited: bool
+    """Whether any row had to be read by a thread."""
+
+    def advance(self, time_slice: TimeSlice, reads: list[DiskRead]) -> bool:
+        """Return whether the prefetch is complete. Add work for threads to `reads`."""
+        ...
+
+    def is_waiting(self) -> bool:
+        """Return whether ``advance`` must wait for a ``RowsRead`` event."""
+        ...
+
+    def attach(self) -> None:
+        """Let the state machine use the rows until ``detach``."""
+        ...
+
+    def detach(self) -> None:
+        """Undo ``attach``. Call before the overlay is flushed."""
+        ...
+
+
 class StateMachine(Protocol):
     """The interface of a Raft state machine: one replica's copy of its group's data, which changes
     by applying committed log entries.
@@ -162,6 +191,10 @@ class StateMachine(Protocol):
 
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
         """Return the keys that are attached to the lease with the id `lease`."""
+        ...
+
+    def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
+        """Return a prefetch for `requests`, or None if they read too few rows to need one."""
         ...
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
@@ -223,3 +256,11 @@ class StateMachine(Protocol):
 def parse_batch(payload: bytes) -> list[Submission]:
     """Return the commands in a log entry's `payload`. Raise ``DecodeError`` if it is malformed."""
     return CommandBatch.FromString(payload).submissions[:]
+
+
+def commands_in(payload: bytes) -> list[Submission]:
+    """Like ``parse_batch``, but a malformed payload has no commands, on every replica alike."""
+    try:
+        return parse_batch(payload)
+    except DecodeError:
+        return []

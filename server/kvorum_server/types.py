@@ -671,3 +671,12 @@ class OperatorLog(Protocol):
     def error(self, event: str, /, **details: str | int | float) -> object:
         """Log an event that requires operator action."""
         ...
+
+
+class DiskRead:
+    """Rows of a group that threads must read. ``rows`` is None until the event ``RowsRead``."""
+
+    def __init__(self, group: GroupId, keys: list[bytes]) -> None:
+        self.group = group
+        self.keys = keys
+        self.rows: list[bytes | None] | None = None

@@ -54,6 +54,14 @@ def test_a_written_row_is_read_back(engine: Engine) -> None:
     assert engine.get(key(1, "b")) is None
 
 
+def test_peek_and_get_many_return_what_get_returns(engine: Engine) -> None:
+    rows = {key(1, "a"): b"1", key(1, "empty"): b"", key(1, "absent"): None}
+    engine.write(rows)
+    engine.flush()
+    assert engine.get_many(list(rows)) == list(rows.values())
+    assert [engine.peek(one) for one in rows] == [(True, row) for row in rows.values()]
+
+
 def test_latest_write_wins(engine: Engine) -> None:
     engine.write({key(1, "a"): b"old"})
     engine.write({key(1, "a"): b"new"})

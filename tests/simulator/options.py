@@ -112,6 +112,7 @@ class Options:
     """The fraction of disk errors that are ENOSPC. The others are EIO."""
     stick_every: int
     stick_mean: int
+    slow_reads_every: int
     flip_every: int
     corrupt_rows_every: int
     lose_state_every: int
@@ -441,6 +442,7 @@ def _draw_faults(faults: Draw) -> dict[str, Any]:
         "drains": 0.0,
         "resize_every": 0,
         "core_first": faults.generator.random() < 0.5,
+        "slow_reads_every": faults.rare(0.2, 300, 2000),
     }
 
 

@@ -40,7 +40,7 @@ MODULES = (
     *("kv/large_values", "kv/queries", "kv/request_ids", "kv/scan", "kv/session"),
     *("kv/lock_queue", "kv/owners", "kv/rows", "kv/timeline", "kv/transaction", "kv/txn"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
-    *("storage/segment", "storage/wal"),
+    *("storage/segment", "storage/time_slice", "storage/wal", "kv/prefetch", "replica/read_ahead"),
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
     *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
     *("transport/http2/stepper", "transport/http2/task_call"),

@@ -30,6 +30,7 @@ from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import LEASE_OWNERS_LEVEL, GroupView, Slice, slices
 from kvorum_server.placement.catalog import BACKUP_TIMES_LEVEL
+from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.status import Aborted, Status
@@ -114,11 +115,12 @@ class BackupService:
             start = BackupStart(header=header, group=view.saved)
             start.awaits_confirmation = parsed.can_confirm and header.level >= BACKUP_TIMES_LEVEL
             await self._write(context, BackupChunk(start=start))
-            for part in self._slices(view.leases(with_owners=header.level >= LEASE_OWNERS_LEVEL)):
+            leases = view.leases(with_owners=header.level >= LEASE_OWNERS_LEVEL)
+            for part in self._slices(view, leases):
                 digest = checksum_of(part.payload)
                 chunk = BackupChunk(leases=part.payload, count=part.count, checksum=digest)
                 await self._write(context, chunk)
-            for part in self._slices(view.items()):
+            for part in self._slices(view, view.items()):
                 digest = checksum_of(part.payload)
                 chunk = BackupChunk(items=part.payload, count=part.count, checksum=digest)
                 await self._write(context, chunk)
@@ -126,10 +128,14 @@ class BackupService:
         if not start.awaits_confirmation:
             self._complete(parsed.group)
 
-    def _slices(self, encoded: Iterator[bytes]) -> Iterator[Slice]:
+    def _slices(self, view: GroupView, encoded: Iterator[bytes]) -> Iterator[Slice]:
         config = self._config
         return slices(
-            encoded, rows_max=config.backup_slice_rows, bytes_max=config.snapshot_chunk_bytes
+            encoded,
+            rows_max=config.backup_slice_rows,
+            bytes_max=config.snapshot_chunk_bytes,
+            # All streams read in the same iteration of the event loop.
+            new_time_slice=lambda: TimeSlice(view.clock, SLICE_SECONDS / self._streams),
         )
 
     async def _open(self, parsed: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:

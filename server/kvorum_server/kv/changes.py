@@ -12,6 +12,7 @@ from kvorum_server.kv.mvcc import Versions
 from kvorum_server.kv.rows import EVENT_KEY, REVISION, events, mod_revision
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import CLEARED, Table, escape, table_end, table_prefix
+from kvorum_server.storage.time_slice import TimeSlice
 
 Position = tuple[int, int]
 """The position of a watch event in a Raft group's history, as (revision, index).
@@ -116,6 +117,14 @@ class Changes:
                 number += 1
             if (revision, number) >= position:
                 yield (revision, number), key, version, abs(superseded)
+
+    def is_buffered(self, position: Position) -> bool:
+        """Return whether the events from `position` on are in memory."""
+        return self._versions.recent is not None and position == self._recent_from
+
+    def time_slice(self) -> TimeSlice:
+        """Return a new time slice for reading events."""
+        return TimeSlice(self._engine.clock)
 
     def _read(self, position: Position) -> Iterator[tuple[int, bytes, bytes]]:
         recent = self._versions.recent

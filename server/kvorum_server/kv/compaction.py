@@ -36,6 +36,7 @@ from kvorum_server.storage.rows import (
     table_end,
     table_prefix,
 )
+from kvorum_server.storage.time_slice import TimeSlice
 
 # With default options, this lets a node delete 160 MiB per second, more than it can write.
 EVENT_BYTES = 4 * KIB
@@ -80,6 +81,7 @@ class Cleaner:
         "_holds",
         "_last_kept",
         "_overlay",
+        "_partial",
         "_space",
         "copy_bytes_max",
         "intact_revision",
@@ -105,6 +107,8 @@ class Cleaner:
         """
         self.visited_revision = 0
         """The last compacted revision whose cleanup has finished or reached that limit."""
+        self._partial = (b"", 0)
+        """The key of an event row that a time slice interrupted, and its cleared events."""
         self._last_kept = b""
         """The storage key of the last row of watch events that the cleaner has visited and kept.
 
@@ -154,14 +158,25 @@ class Cleaner:
             start = self._last_kept + b"\x00"
         cleared = 0
         last_key = None
+        time_slice = TimeSlice(self._overlay.engine.clock)
         for key, row in self._overlay.scan(start, end):
-            cleared += self._clear(row, compacted_revision) + len(row) // EVENT_BYTES
+            found = events(row)
+            done = self._partial[1] if self._partial[0] == key else 0
+            while done < len(found) and not time_slice.is_over():
+                previous, user_key, version = found[done]
+                self._clear(previous, user_key, version, compacted_revision)
+                done += 1
+            if done < len(found):
+                self._partial = (key, done)
+                break
+            self._partial = (b"", 0)
+            cleared += len(found) + len(row) // EVENT_BYTES
             if key < first_kept:
                 self._overlay.delete(key)
                 last_key = key
             else:
                 self._last_kept = key
-            # A row is always processed whole, so the batch may exceed `events_max`.
+            # Only the time slice interrupts a row, so the batch may exceed `events_max`.
             if cleared >= events_max or 0 < self.copy_bytes_max < self._copied_bytes:
                 break
         else:
@@ -173,42 +188,33 @@ class Cleaner:
             self._overlay.put(self._cursor_key, self._cursor)
         return self._cleared_revision != compacted_revision
 
-    def _clear(self, row: bytes, compacted_revision: int) -> int:
-        """Delete the old key versions that compaction at `compacted_revision` has made obsolete.
-
-        `row` is a stored list of watch events. Only the keys that those events changed are cleaned
-        up. Return the number of events in `row`.
-        """
-        overlay = self._overlay
-        found = events(row)
-        for previous, key, version in found:
-            escaped = escape(key)
-            versions_prefix = self._history_prefix + escaped
-            if previous:
-                # Delete the version that this event replaced. Reads at `compacted_revision` or
-                # later see a newer version.
-                overlay.delete(versions_prefix + REVISION.pack(abs(previous)))
-            if previous < 0:
-                overlay.delete(value_row_key(self._space, -previous, escaped))
-            if is_reference(version):
-                continue  # its history row never points to the event
-            history_key = versions_prefix + REVISION.pack(mod_revision(version))
-            if is_tombstone(version):
-                # The deletion marker is not needed, because no older version of the key remains.
-                overlay.delete(history_key)
-                continue
-            # The history row of a replaced version may only point to this event for its value. (A
-            # key's current version is stored separately, and needs no action.)
-            history = overlay.get(history_key)
-            if history is not None and history[0] == HistoryKind.POINTER:
-                superseding_revision = POINTER.unpack(history)[1]
-                # If the version is still readable, copy it into its history row, because the event
-                # will be deleted. Otherwise the version is deleted when this method processes the
-                # event that replaced it.
-                if superseding_revision > compacted_revision:
-                    overlay.put(history_key, INLINE + version)
-                    self._copied_bytes += len(version)
-        return len(found)
+    def _clear(self, previous: int, key: bytes, version: bytes, compacted_revision: int) -> None:
+        """Delete the rows that one event at or below `compacted_revision` has made obsolete."""
+        overlay, escaped = self._overlay, escape(key)
+        versions_prefix = self._history_prefix + escaped
+        if previous:
+            # Delete the version that this event replaced. Reads at `compacted_revision` or later
+            # see a newer version.
+            overlay.delete(versions_prefix + REVISION.pack(abs(previous)))
+        if previous < 0:
+            overlay.delete(value_row_key(self._space, -previous, escaped))
+        if is_reference(version):
+            return  # its history row never points to the event
+        history_key = versions_prefix + REVISION.pack(mod_revision(version))
+        if is_tombstone(version):
+            # The deletion marker is not needed, because no older version of the key remains.
+            overlay.delete(history_key)
+            return
+        # The history row of a replaced version may only point to this event for its value. (A key's
+        # current version is stored separately, and needs no action.)
+        history = overlay.get(history_key)
+        if history is not None and history[0] == HistoryKind.POINTER:
+            superseding_revision = POINTER.unpack(history)[1]
+            # If the version is still readable, copy it into its history row, because the event will
+            # be deleted. Otherwise the version is deleted with the event that replaced it.
+            if superseding_revision > compacted_revision:
+                overlay.put(history_key, INLINE + version)
+                self._copied_bytes += len(version)
 
 
 class Retention:

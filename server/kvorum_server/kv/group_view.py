@@ -8,7 +8,7 @@ A backup contains no old versions and no watch events. It contains no client ses
 because commands sent to the old cluster do not apply to the new one.
 """
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from kvorum_proto.backup_pb2 import BackupGroup
@@ -35,6 +35,7 @@ from kvorum_server.storage.rows import (
     table_prefix,
     unescape,
 )
+from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
 from kvorum_server.types import GroupId
 
 REVISION_BUMP_DEFAULT = 1_000_000_000
@@ -69,13 +70,14 @@ class GroupView:
     Raises NewerFormat or DamagedRows if the rows cannot be read.
     """
 
-    __slots__ = ("_snapshot", "_space", "saved")
+    __slots__ = ("_snapshot", "_space", "clock", "saved")
 
     def __init__(self, group: GroupId, space: int, snapshot: EngineSnapshot) -> None:
         row = snapshot.get(MetaRow.key(space))
         meta = MetaRow(revision=FIRST_REVISION) if row is None else MetaRow.decode(space, row)
         self._snapshot = snapshot
         self._space = space
+        self.clock = snapshot.clock
         self.saved = BackupGroup(
             group=group,
             revision=meta.revision,
@@ -113,9 +115,15 @@ class GroupView:
         self._snapshot.close()
 
 
-def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterator[Slice]:
+def slices(
+    encoded: Iterable[bytes],
+    *,
+    rows_max: int,
+    bytes_max: int,
+    new_time_slice: Callable[[], TimeSlice] = lambda: TimeSlice(stopped_clock),
+) -> Iterator[Slice]:
     """Concatenate the `encoded` key-value items or leases into batches. A batch has at most
-    `rows_max` records and `bytes_max` bytes.
+    `rows_max` records and `bytes_max` bytes, and is read in one time slice.
 
     An item larger than `bytes_max` gets its own batch.
 
@@ -123,11 +131,12 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
     [Slice(count=2, payload=b'ab'), Slice(count=1, payload=b'c')]
     """
     gathered: list[bytes] = []
-    size = 0
+    size, time_slice = 0, new_time_slice()
     for one in encoded:
-        if gathered and (len(gathered) >= rows_max or size + len(one) > bytes_max):
+        is_full = len(gathered) >= rows_max or size + len(one) > bytes_max
+        if gathered and (is_full or time_slice.is_over()):
             yield Slice(len(gathered), b"".join(gathered))
-            gathered, size = [], 0
+            gathered, size, time_slice = [], 0, new_time_slice()
         gathered.append(one)
         size += len(one)
     if gathered:

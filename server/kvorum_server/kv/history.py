@@ -225,6 +225,9 @@ class History:
 def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the current rows in the range of `query`, without reading large values."""
     start, end = table_range(space, Table.CURRENT, query.key, query.range_end)
+    if not query.range_end:  # unlike a scan, a get uses Bloom filters and prefetched rows
+        row = view.get(start)
+        return iter(() if row is None else ((start, row),))
     return view.scan(start, end, reverse=query.reverse) if start < end else iter(())
 
 

@@ -10,8 +10,6 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
 from kvorum_proto.command_pb2 import (
     Compact,
     DeleteRange,
@@ -58,6 +56,7 @@ from kvorum_server.kv.operations import (
     check_revision,
     compacted,
 )
+from kvorum_server.kv.prefetch import Prefetcher
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
@@ -69,8 +68,9 @@ from kvorum_server.state_machine import (
     HASH_FORMAT,
     DeferredRequest,
     MachineStatus,
+    RunningPrefetch,
     RunningScan,
-    parse_batch,
+    commands_in,
 )
 from kvorum_server.storage.engine import ROW_BYTES
 from kvorum_server.storage.overlay import Overlay
@@ -104,6 +104,7 @@ class KvMachine:
         "_meta_key",
         "_operations",
         "_overlay",
+        "_prefetcher",
         "_queries",
         "_range_was_rejected",
         "_request_ids",
@@ -148,13 +149,15 @@ class KvMachine:
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
         self._format = meta.format
         self._leases = LeaseTable(space, overlay, config)
+        cache = RowCache(config.row_cache_bytes) if cache is None else cache
+        self._prefetcher = Prefetcher(group, space, overlay, cache, self._leases, config)
         self._versions = Versions(
             space,
             overlay,
             self._leases,
             revision=meta.revision,
             compacted_revision=meta.compacted_revision,
-            cache=RowCache(config.row_cache_bytes) if cache is None else cache,
+            cache=cache,
         )
         history, engine = History(space), overlay.engine
         self.changes = Changes(self._versions, history, engine)
@@ -248,6 +251,10 @@ class KvMachine:
 
     # --- Apply ---
 
+    def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
+        """Return a prefetch for `requests`, or None if they read too few rows to need one."""
+        return self._prefetcher.start(requests)
+
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
         """Apply the next log entry, and return one encoded Result for each command in it.
 
@@ -265,7 +272,7 @@ class KvMachine:
         self.hash_due = False
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
-                submissions = _parse(entry.payload)
+                submissions = commands_in(entry.payload)
             revision, superseded_bytes = self._versions.revision, self._versions.superseded_bytes
             results = self._apply_commands(entry, submissions)
             self.effort += (self._versions.superseded_bytes - superseded_bytes) // ROW_BYTES
@@ -638,13 +645,3 @@ class KvMachine:
             self._versions.compacted_revision,
             self._format,
         )
-
-
-def _parse(payload: bytes) -> Sequence[Submission]:
-    """Return the commands in a log entry's `payload`. A malformed payload has no commands, on every
-    replica alike.
-    """
-    try:
-        return parse_batch(payload)
-    except DecodeError:
-        return ()

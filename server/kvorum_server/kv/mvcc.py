@@ -10,8 +10,9 @@ overwritten.
 
 from collections.abc import Iterator
 
-from kvorum_proto.command_pb2 import EtcdItem, Item
+from kvorum_proto.command_pb2 import EtcdItem, Item, Range
 from kvorum_server.kv.cache import RowCache
+from kvorum_server.kv.history import current_rows
 from kvorum_server.kv.large_values import (
     LARGE_VALUES_LEVEL,
     LARGE_VERSION_BYTES,
@@ -50,7 +51,6 @@ from kvorum_server.storage.rows import (
     Table,
     escape,
     table_prefix,
-    table_range,
     unescape,
 )
 
@@ -273,10 +273,8 @@ class Versions:
         """Yield the keys in the range with their current versions, in key order. If `values` is
         false, a version may contain only its metadata.
         """
-        start, end = table_range(self.space, Table.CURRENT, key, range_end)
-        if start >= end:
-            return
-        for row_key, version in self._overlay.scan(start, end):
+        query = Range(key=key, range_end=range_end)
+        for row_key, version in current_rows(self._overlay, self.space, query):
             if values:
                 version = with_value(self._overlay, self.space, row_key, version)
             yield unescape(row_key[PREFIX_BYTES:]), version

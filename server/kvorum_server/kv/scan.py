@@ -6,8 +6,8 @@ request a range that ends just above ``next_key``.
 
 Some queries visit many stored rows even though their result is small, such as count-only queries
 and reads at a past revision. ``RangeScan`` therefore reads a snapshot of the storage engine in
-steps of at most ``scan_slice_rows`` rows. A step reads fewer rows if they are large. Most queries
-need only one step.
+steps of at most ``scan_slice_rows`` rows. A step reads fewer rows if they are large or the disk is
+slow. Most queries need only one step.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,12 +19,16 @@ from kvorum_server.kv.large_values import Values
 from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
 from kvorum_server.storage.rows import PREFIX_BYTES, unescape
+from kvorum_server.storage.time_slice import TimeSlice
 
 Rows = Iterator[tuple[bytes, bytes] | None]
 """Current rows in scan order. None stands for skipped data, so that a scan can pause."""
 
 READ_ROWS = 64
 """The cost in rows of an uncached large value, whose read may wait for the disk."""
+
+CLOCK_ROWS = 16
+"""The number of rows between two checks of a step's time slice."""
 
 MARK_KEYS = 256
 """The number of keys between two marks of a count."""
@@ -203,10 +207,10 @@ class RangeScan:
 
     def advance(self) -> Result | None:
         """Read the next rows. Return the query's result, or None if another call is needed."""
-        rows_left = self._slice_rows
+        rows_left, time_slice = self._slice_rows, TimeSlice(self._snapshot.clock)
         if not self._is_counting:
-            rows_left = self._fill(rows_left)
-        if rows_left <= 0 or (self._is_counting and not self._count(rows_left)):
+            rows_left = self._fill(rows_left, time_slice)
+        if rows_left <= 0 or (self._is_counting and not self._count(rows_left, time_slice)):
             return None
         self.close()
         page = self._page
@@ -221,9 +225,10 @@ class RangeScan:
             self._on_done(page.result)
         return page.result
 
-    def _fill(self, rows_left: int) -> int:
+    def _fill(self, rows_left: int, time_slice: TimeSlice) -> int:
         """Fill the page. Return the rest of `rows_left`, which is positive if it is complete."""
         page, values = self._page, self._page.values
+        check_at = rows_left
         for found in self._rows:
             if found is not None:
                 reads = values.reads
@@ -233,14 +238,18 @@ class RangeScan:
                     break
                 rows_left -= size // ROW_BYTES + (values.reads - reads) * READ_ROWS
             rows_left -= 1
+            if rows_left <= check_at:
+                check_at = rows_left - CLOCK_ROWS
+                if time_slice.is_over():
+                    return 0
             if rows_left <= 0:
                 break
         return rows_left
 
-    def _count(self, rows_left: int) -> bool:
+    def _count(self, rows_left: int, time_slice: TimeSlice) -> bool:
         """Count up to `rows_left` more rows. Return whether the count is complete."""
         marks, counted = self._marks, self._counted
-        has_marks = bool(marks)
+        has_marks, check_at = bool(marks), rows_left
         for found in self._rows:
             if found is not None:
                 counted += 1
@@ -251,6 +260,10 @@ class RangeScan:
                     self._new_marks.append((found[0], counted))
                 rows_left -= len(found[1]) // ROW_BYTES
             rows_left -= 1
+            if rows_left <= check_at:
+                check_at = rows_left - CLOCK_ROWS
+                if time_slice.is_over():
+                    rows_left = 0
             if rows_left <= 0:
                 break
         self._counted = counted

@@ -20,6 +20,7 @@ from kvorum_server.kv.changes import Change, Changes, Position
 from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.kv.rows import REVISION_MAX, is_tombstone
 from kvorum_server.kv.watch_index import WatchIndex
+from kvorum_server.storage.time_slice import TimeSlice
 
 NO_POSITION: Position = (REVISION_MAX + 1, 0)
 
@@ -305,15 +306,25 @@ class GroupWatches:
         # of other watches, both continue as one watch group. Many watches that resume at different
         # positions thus share one pass over the history.
         for newest_first, reserve in ((True, effort - effort // 2), (False, 0)):
+            time_slice = changes.time_slice()
             while effort > reserve:
                 due = bisect_left(self._positions, changes.next_position)
                 if not due:
                     return effort
                 position = self._positions[due - 1 if newest_first else 0]
-                effort = self._run(self._watch_groups[position], changes, effort, reserve)
+                effort = self._run(
+                    self._watch_groups[position], changes, effort, reserve, time_slice
+                )
         return effort
 
-    def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
+    def _run(
+        self,
+        watch_group: WatchGroup,
+        changes: Changes,
+        effort: int,
+        reserve: int,
+        time_slice: TimeSlice,
+    ) -> int:
         """Read events from the history `changes`, and queue them for the set of watches
         `watch_group`.
 
@@ -324,6 +335,7 @@ class GroupWatches:
         self._remove(watch_group)
         position = changes.next_position
         merge_position = self._next_position(watch_group)
+        is_buffered, reads = changes.is_buffered(watch_group.position), changes.values.reads
         for change in changes.since(watch_group.position):
             if merge_position <= change[0]:
                 watch_group = self._gather(watch_group, change[0])
@@ -332,6 +344,8 @@ class GroupWatches:
                 position = change[0]
                 break
             effort -= 1 + watch_group.deliver(change, changes)
+            if (not is_buffered or changes.values.reads != reads) and time_slice.is_over():
+                effort = min(effort, reserve)
         watch_group = self._gather(watch_group, position)
         self._queued += watch_group.take_queued()
         self._add(watch_group)

@@ -29,6 +29,7 @@ from kvorum_server.events import (
     Proposed,
     Queried,
     Received,
+    RowsRead,
     StateCheckRequested,
     Stopping,
     Ticked,
@@ -105,6 +106,7 @@ class ReplicaManager:
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._active: dict[GroupId, Replica] = {}
         self._overlay = Overlay(engine)
+        self._clock = engine.clock
         self._replicas = ReplicaRegistry(
             config=config,
             overlay=self._overlay,
@@ -227,7 +229,7 @@ class ReplicaManager:
            one is due.
         """
         outbox = Outbox(
-            budget=TurnBudget(self.config),
+            budget=TurnBudget(self.config, self._clock),
             auditor=self._auditor,
             moment=moment,
             arrived_at=moment - waited,
@@ -401,6 +403,10 @@ class ReplicaManager:
 
     def _handle_control_event(self, event: Event, outbox: Outbox) -> None:
         match event:
+            case RowsRead():
+                event.read.rows = event.rows
+                if event.read.group in self.replicas:
+                    self._activate(self.replicas[event.read.group])
             case TransferRequested():
                 self._transfer(event.group, event.target)
             case CleanupRequested():
@@ -636,7 +642,7 @@ class ReplicaManager:
         replica = self.replicas.get(group)
         if replica is None or group == CATALOG_GROUP or replica.consensus.rebuilding:
             return None
-        return GroupView(group, replica.space, self._overlay.engine.snapshot())
+        return GroupView(group, replica.space, self._overlay.engine.bulk_snapshot())
 
     @property
     def was_removed(self) -> bool:

@@ -1,8 +1,8 @@
 """Runs a node with asyncio: startup, timers, threads, sockets and shutdown.
 
 The event loop processes incoming messages and timer ticks in batches, called *turns*. It also
-appends to the write-ahead log, which only writes to the page cache. One thread syncs the log, and
-another flushes the storage engine. Both calls release the GIL.
+appends to the write-ahead log, which only writes to the page cache. One thread syncs the log, one
+flushes the storage engine, and several prefetch rows. These calls release the GIL.
 
 Any exception from a turn, sync or flush stops the node. A failed fsync is never retried, because
 the contents of the disk are then unknown. A node that has hit a bug must not keep serving either. A
@@ -64,7 +64,7 @@ from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import open_directory, record_corruption
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
-from kvorum_server.node.worker import Worker
+from kvorum_server.node.worker import Readers, Worker
 from kvorum_server.peers.peer_connections import PeerConnections
 from kvorum_server.storage.data_directory import DirectoryMonitor, OpenLog, must_join
 from kvorum_server.storage.errors import StorageError
@@ -148,6 +148,8 @@ class Node:
             resources.callback(self._flush_worker.stop)
             self._sync_worker = Worker("sync", self._fail)
             resources.callback(self._sync_worker.stop)
+            self._readers = Readers(engine.get_many, self._fail)
+            resources.callback(self._readers.stop)
             self._peers = PeerConnections(self._fail, self.config.peer_transport, self._dialler)
             self.core = NodeCore(
                 config=self.config,
@@ -594,6 +596,10 @@ class Node:
                 self._loop.call_later(self.config.tick_ms / 1000, self._guard, retry)
 
         self._flush_worker.submit(lambda: flushed.append(self._flush_if_it_fits()), finish)
+
+    def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
+        """Read the rows `keys` in background threads, then call `done` with them."""
+        self._readers.read(keys, done)
 
     def dial(self, address: str) -> None:
         """Connect to the peer at `address` in the background, and reconnect after a disconnect."""

@@ -23,6 +23,7 @@ from kvorum_server.events import (
     Effects,
     Event,
     Flushed,
+    RowsRead,
     Stopping,
     Ticked,
 )
@@ -37,7 +38,7 @@ from kvorum_server.placement.bootstrap import ignored_settings
 from kvorum_server.storage.disk import Disk
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.wal import Position, WriteAheadLog
-from kvorum_server.types import OperatorLog
+from kvorum_server.types import DiskRead, OperatorLog
 
 SECOND_TICKS = 40
 """The number of ticks in one second, at the default ``tick_ms``. It is the interval of infrequent
@@ -90,6 +91,10 @@ class Driver(Protocol):
 
     def flush(self, done: Callable[[], None]) -> None:
         """Write the storage engine's in-memory data durably to disk, then call `done`."""
+        ...
+
+    def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
+        """Read the rows `keys` from the storage engine in threads, then call `done` with them."""
         ...
 
     def dial(self, address: str) -> None:
@@ -255,6 +260,8 @@ class NodeCore:
             yield "a flush starts"
             self._flush = effects.flush
             self._flush_if_it_fits()
+        for read in effects.reads:
+            self._read(read)
         for transition in effects.transitions:
             self._hello_is_stale = True
             self._log.info(
@@ -265,6 +272,9 @@ class NodeCore:
             )
         if effects.again:
             self._turn_soon()
+
+    def _read(self, read: DiskRead) -> None:
+        self._driver.read(read.keys, lambda rows: self.post(RowsRead(read, rows)))
 
     def _flush_if_it_fits(self) -> None:
         """Start a pending flush of the storage engine, unless the disk has too little

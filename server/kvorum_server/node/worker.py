@@ -10,6 +10,10 @@ import asyncio
 import queue
 import threading
 from collections.abc import Callable
+from functools import partial
+
+READ_THREADS = 8
+THREAD_KEYS_MIN = 16
 
 
 class Worker:
@@ -55,3 +59,42 @@ class Worker:
         self._is_stopped = True
         self._calls.put(None)
         self._thread.join()
+
+
+class Readers:
+    """Reads rows in several threads, because a disk serves concurrent reads in parallel."""
+
+    def __init__(
+        self,
+        get_many: Callable[[list[bytes]], list[bytes | None]],
+        failed: Callable[[BaseException], None],
+    ) -> None:
+        self._get_many = get_many
+        self._failed = failed
+        self._workers: list[Worker] = []
+
+    def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
+        """Read the rows `keys`, then call `done` with them on the event loop."""
+        rows: list[bytes | None] = [None] * len(keys)
+        size = max(THREAD_KEYS_MIN, -(-len(keys) // READ_THREADS))
+        starts = range(0, len(keys), size)
+        left = len(starts)
+
+        def read_part(start: int) -> None:
+            rows[start : start + size] = self._get_many(keys[start : start + size])
+
+        def part_done() -> None:
+            nonlocal left
+            left -= 1
+            if not left:
+                done(rows)
+
+        while len(self._workers) < len(starts):
+            self._workers.append(Worker("read", self._failed))
+        for worker, start in zip(self._workers, starts, strict=False):
+            worker.submit(partial(read_part, start), part_done)
+
+    def stop(self) -> None:
+        """Finish the reads without running their callbacks, and stop the threads."""
+        for worker in self._workers:
+            worker.stop()

@@ -573,6 +573,9 @@ class CatalogMachine:
         """
         return ()
 
+    def prefetch(self, requests: Sequence[Submission | Query]) -> None:
+        """Return None, because the catalog is in memory."""
+
     def collect_garbage(self) -> bool:
         """Return False, because the catalog (the metadata group) keeps no old versions to
         delete.

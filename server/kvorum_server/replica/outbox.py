@@ -13,8 +13,10 @@ from kvorum_server.config import Config
 from kvorum_server.events import Effects, Reply, Transition, Watched
 from kvorum_server.replica.timing import ERROR, ServedRequests, errors_in
 from kvorum_server.storage.record import Record
+from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
 from kvorum_server.types import (
     ConsensusMessage,
+    DiskRead,
     Envelope,
     GroupId,
     HeartbeatRequest,
@@ -86,10 +88,13 @@ class TurnBudget:
     limit keeps heartbeats from being delayed.
 
     All Raft groups on the node share the budget. Work that does not fit continues in the next
-    iteration.
+    iteration. `clock` is the engine's.
     """
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, clock: Callable[[], float] = stopped_clock) -> None:
+        self.apply_time = TimeSlice(clock)
+        self.points_time = TimeSlice(clock)
+        self.ranges_time = TimeSlice(clock)
         self.commands = config.apply_commands_max
         """The number of commands that may still be applied in this iteration of the node's main
         loop. An expensive command, such as a range delete, counts as several.
@@ -140,6 +145,7 @@ class Outbox:
         self.urgent: dict[NodeId, list[Envelope]] = {}
         self.messages: dict[NodeId, list[Envelope]] = {}
         self.records: list[Record] = []
+        self.reads: list[DiskRead] = []
         self.held: list[SendAfterSync] = []
         self.replies: dict[tuple[int, GroupId], Reply] = {}
         self.watchers: dict[int, Watched] = {}
@@ -214,5 +220,6 @@ class Outbox:
         effects.replies.extend(self.replies.values())
         effects.watched.extend(self.watchers.values())
         effects.transitions.extend(self.transitions)
+        effects.reads = self.reads
         effects.served = self.served.take()
         effects.refusals = self.refusals

@@ -15,12 +15,14 @@ follower redirects such a query to the leader.
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
+from itertools import islice
 from typing import Generic, TypeVar
 
 from kvorum_proto.command_pb2 import LOCKED, HistoryResult, Query, Result, Txn
 from kvorum_server.config import Config
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
+from kvorum_server.replica.read_ahead import ReadAhead
 from kvorum_server.replica.timing import ERROR
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.types import GroupId
@@ -43,6 +45,9 @@ RANGE_ROWS_MIN = 64
 """The minimum cost of a range query, in rows. A query that reads fewer rows still uses this much of
 the node's read budget (``TurnBudget.rows``).
 """
+
+PREFETCH_POINTS = 128
+"""The number of single-key reads that share a prefetch."""
 
 Waiting = tuple[int, int, Query, float]
 """A query that waits until the replica is up to date enough to run it: (connection id, request id,
@@ -124,6 +129,22 @@ class RoundRobin(Generic[Item]):
             del self._ready[connection]
         return connection, request, item
 
+    def first(self) -> Item:
+        """Return the item that ``take`` would return."""
+        return next(iter(self._ready.values()))[0][1]
+
+    def upcoming(self, count: int) -> list[Item]:
+        """Return the items that the next `count` calls of ``take`` would return."""
+        items: list[Item] = []
+        queues = deque(iter(queue) for queue in islice(self._ready.values(), count))
+        while queues and len(items) < count:
+            queue = queues.popleft()
+            found = next(queue, None)
+            if found is not None:
+                items.append(found[1])
+                queues.append(queue)
+        return items
+
     def pause(self, connection: int) -> None:
         """Stop taking items from the queue of the client `connection` until :meth:`resume` is
         called.
@@ -172,6 +193,10 @@ class ReadQueue:
         self._stale: list[Waiting] = []
         self._points: RoundRobin[PendingRead] = RoundRobin()
         self._ranges: RoundRobin[PendingRead] = RoundRobin()
+        self._points_ahead = ReadAhead(replica)
+        self._ranges_ahead = ReadAhead(replica)
+        self._points_are_slow = False
+        """Whether single-key reads have used up a time slice, so that the rest are prefetched."""
         self._open: dict[int, int] = {}
         """The number of scans in progress, by connection."""
         self._locked: list[tuple[int, int, PendingRead]] = []
@@ -273,7 +298,9 @@ class ReadQueue:
     @property
     def has_work(self) -> bool:
         """Whether any query is ready to run."""
-        return self._points.is_ready or self._ranges.is_ready
+        return (self._points.is_ready and not self._points_ahead.is_waiting()) or (
+            self._ranges.is_ready and not self._ranges_ahead.is_waiting()
+        )
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
         """Queue `queries` for execution. The caller must ensure that the replica has applied all
@@ -287,7 +314,7 @@ class ReadQueue:
             read = PendingRead(query, arrived_at, responses.moment)
             if not query.HasField("get"):
                 self._ranges.put(connection, request, read)
-            elif is_queue_empty and budget.reply_bytes > 0:
+            elif is_queue_empty and budget.reply_bytes > 0 and not budget.points_time.is_over():
                 self._run_point_read(connection, request, read, responses)
             else:
                 points.put(connection, request, read)
@@ -296,10 +323,20 @@ class ReadQueue:
         """Run the queued single-key reads, and add their results to `responses`. Stop early at the
         limits on the number of reads and on reply bytes, which ``responses.budget`` holds.
         """
-        budget = responses.budget
-        while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
-            connection, request, read = self._points.take()
+        budget, points, ahead = responses.budget, self._points, self._points_ahead
+        while budget.points > 0 and budget.reply_bytes > 0 and points.is_ready:
+            if budget.points_time.is_over():
+                self._points_are_slow = True
+                break
+            if not ahead.queries_left and (self._points_are_slow or ahead.has_waited):
+                self._points_are_slow = False
+                ahead.start([read.query for read in points.upcoming(PREFETCH_POINTS)])
+            if not ahead.advance(budget.points_time, responses.outbox.reads):
+                break
+            connection, request, read = points.take()
             self._run_point_read(connection, request, read, responses)
+        if not points.is_ready:
+            ahead.clear()
 
     def _run_point_read(
         self,
@@ -309,7 +346,7 @@ class ReadQueue:
         responses: "ReadResponses",
     ) -> None:
         responses.budget.points -= 1
-        outcome = self._replica.machine.read(read.query, self._replica.log_time)
+        outcome = self._points_ahead.read(read.query, 0)
         if isinstance(outcome, Result):
             self._finish(connection, request, read, outcome, responses)
         else:
@@ -322,9 +359,17 @@ class ReadQueue:
         limit on rows or on reply bytes in ``responses.budget`` is reached.
         """
         replica = self._replica
-        budget = responses.budget
+        budget, ahead = responses.budget, self._ranges_ahead
         unfinished: list[tuple[int, int, PendingRead]] = []
         while budget.rows > 0 and budget.reply_bytes > 0 and self._ranges.is_ready:
+            if budget.ranges_time.is_over():
+                break
+            query = self._ranges.first().query
+            # Unlike a range, these queries run in one piece.
+            if not ahead.queries_left and (query.HasField("txn") or query.HasField("validate")):
+                ahead.start([query])
+            if not ahead.advance(budget.ranges_time, responses.outbox.reads):
+                break
             connection, request, read = self._ranges.take()
             scan = read.scan
             if scan is None:
@@ -332,7 +377,7 @@ class ReadQueue:
                 last_index, _ = replica.consensus.last
                 if read.query.HasField("time"):
                     read.query.time.now_us = responses.outbox.wall_us
-                outcome = replica.machine.read(read.query, replica.log_time, last_index)
+                outcome = ahead.read(read.query, last_index)
             else:
                 budget.rows -= self._config.scan_slice_rows
                 self._close(connection)
@@ -456,6 +501,10 @@ class ReadQueue:
                 read.scan.close()
         self._open.pop(connection, None)
         self.waiting -= len(self._points.forget(connection))
+        if not self._points.is_ready:
+            self._points_ahead.clear()
+        if not self._ranges.is_ready:
+            self._ranges_ahead.clear()
         locked = len(self._locked)
         self._locked = [one for one in self._locked if one[0] != connection]
         self.waiting -= locked - len(self._locked)
@@ -485,6 +534,8 @@ class ReadQueue:
         self._sealed.clear()
         self._allowed.clear()
         self._open.clear()
+        self._points_ahead.clear()
+        self._ranges_ahead.clear()
         self.waiting = 0
         return requests
 

@@ -12,9 +12,10 @@ replica then does the following:
 """
 
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 
+from kvorum_proto.command_pb2 import Submission
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRejection, Ready
@@ -23,7 +24,7 @@ from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.replica.requests import Requests
 from kvorum_server.replica.snapshot_transfers import SnapshotTransfers
 from kvorum_server.replica.state_check import StateCheck
-from kvorum_server.state_machine import StateMachine, UnknownLevel
+from kvorum_server.state_machine import RunningPrefetch, StateMachine, UnknownLevel
 from kvorum_server.storage.record import (
     EntriesAppended,
     HardStateChanged,
@@ -123,6 +124,9 @@ class Replica(ReplicaBase):
         self._config = config
         self._skipped = skipped
         self._committed: deque[Entry] = deque()
+        self._next_commands: Sequence[Submission] | None = None
+        """The commands of the first committed entry, once they are parsed."""
+        self._prefetch: RunningPrefetch | None = None
         self._backlog_is_due = False
         self._turns_waited = 0
         self._was_leader = False
@@ -303,15 +307,40 @@ class Replica(ReplicaBase):
 
     def apply(self, outbox: Outbox) -> None:
         """Apply committed log entries to the state machine, and reply to their clients. Stop early
-        once the limit of ``outbox.budget.commands`` commands is reached.
+        at the limits in ``outbox.budget``, or at an entry whose prefetch is incomplete.
         """
         self._turns_waited = 0
         budget = outbox.budget
         while self._committed and budget.commands > 0 and not self.state_check.pauses_applying:
-            effort = self.machine.effort
+            if budget.apply_time.is_over() or not self._prefetch_next(outbox):
+                break
+            effort, prefetch = self.machine.effort, self._prefetch
+            if prefetch is not None:
+                prefetch.attach()
             commands = self._apply_entry(self._committed.popleft(), outbox)
+            if prefetch is not None:
+                prefetch.detach()
+            self._next_commands = self._prefetch = None
             budget.commands -= max(1, commands + self.machine.effort - effort)
         self._backlog_is_due = self.has_backlog
+
+    def _prefetch_next(self, outbox: Outbox) -> bool:
+        """Continue reading the rows of the first committed entry. Return whether it may run."""
+        entry = self._committed[0]
+        if (
+            self._next_commands is None
+            and entry.kind is EntryKind.COMMANDS
+            and entry.level <= FEATURE_LEVEL
+            and entry.index not in self._skipped
+        ):
+            self._next_commands = self.requests.commands_of(entry)
+            self._prefetch = self.machine.prefetch(self._next_commands)
+        prefetch = self._prefetch
+        return prefetch is None or prefetch.advance(outbox.budget.apply_time, outbox.reads)
+
+    def _forget_committed(self) -> None:
+        self._committed.clear()
+        self._next_commands = self._prefetch = None
 
     def _apply_entry(self, entry: Entry, outbox: Outbox) -> int:
         assert entry.index == self.applied[0] + 1, "entries must be applied in order"
@@ -319,7 +348,7 @@ class Replica(ReplicaBase):
             raise UnknownLevel(self.group, entry)
         batch = self.requests.take(entry)
         if batch is None:
-            results = self.machine.apply(self._unless_skipped(entry, outbox))
+            results = self.machine.apply(self._unless_skipped(entry, outbox), self._next_commands)
         else:
             results = self.machine.apply(entry, batch.submissions)
             self.requests.reply_to_batch(batch, results, outbox)
@@ -374,6 +403,8 @@ class Replica(ReplicaBase):
         This property is False during that wait. A follower does not wait if clients read or watch
         on it.
         """
+        if self._prefetch is not None and self._prefetch.is_waiting():
+            return False
         return bool(self._committed) and (
             self._backlog_is_due
             or self.group == CATALOG_GROUP
@@ -435,7 +466,7 @@ class Replica(ReplicaBase):
             return
         self.consensus.lose_state()
         self.state_check.reset()
-        self._committed.clear()
+        self._forget_committed()
         self.requests.reject_all_reads(outbox)
         outbox.records.append(StateLost(self.group, self.replica))
         outbox.transitions.append(self.transition("state lost", {"applied": self.applied[0]}))
@@ -459,7 +490,7 @@ class Replica(ReplicaBase):
         self.checkpoint_index = meta.index
         if not keeps_log:
             self.log_start = meta.index
-        self._committed.clear()
+        self._forget_committed()
         status = machine.status()
         assert status.applied_index == meta.index, "the rows do not match the snapshot's index"
 

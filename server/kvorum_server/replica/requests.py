@@ -11,6 +11,7 @@ Every request gets exactly one reply, unless the node fails.
 """
 
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import islice
 
@@ -45,6 +46,7 @@ from kvorum_server.replica.batching import (
 )
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.reads import ReadQueue
+from kvorum_server.state_machine import commands_in
 from kvorum_server.types import Entry, EntryKind
 
 REBUILDING = error_result(
@@ -449,6 +451,11 @@ class Requests:
             position += len(ids)
 
     # --- Replying ---
+
+    def commands_of(self, entry: Entry) -> Sequence[Submission]:
+        """Return the commands in `entry`, without parsing them if this leader appended it."""
+        pending = self._pending.get(entry.index)
+        return commands_in(entry.payload) if pending is None else pending.batch.submissions
 
     def take(self, entry: Entry) -> Batch | None:
         """Return the batch of commands that this leader appended as the log entry `entry`, and stop

@@ -192,7 +192,7 @@ class SnapshotTransfers:
             self._senders[target] = SnapshotSender(
                 transfer=self._new_transfer(),
                 meta=replica.meta(),
-                view=self._overlay.engine.snapshot(),
+                view=self._overlay.engine.bulk_snapshot(),
                 space=replica.space,
                 config=self._config,
             )

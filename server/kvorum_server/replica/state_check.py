@@ -231,7 +231,8 @@ class StateCheck:
         """
         if self._due_index is not None:
             self._stop_hashing()
-            self._hasher = StateHasher(index=self._due_index, view=engine.snapshot(), space=space)
+            view = engine.bulk_snapshot()
+            self._hasher = StateHasher(index=self._due_index, view=view, space=space)
             self._due_index = self._own = None
             self._hash_ticks = 0
 

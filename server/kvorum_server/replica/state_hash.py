@@ -22,6 +22,7 @@ from kvorum_server.storage.rows import (
     table_end,
     table_prefix,
 )
+from kvorum_server.storage.time_slice import TimeSlice
 
 Row = tuple[bytes, bytes]
 
@@ -129,12 +130,12 @@ class StateHasher:
         the replica's data when it is complete, otherwise None.
         """
         total = self._sum
-        budget = rows_max
+        budget, time_slice = rows_max, TimeSlice(self._view.clock)
         for key, value, is_shared in self._rows:
             if is_shared:
                 total += row_hash(key[SPACE_BYTES:], value)
             budget -= 1 + (len(key) + len(value)) // ROW_BYTES
-            if budget <= 0:
+            if budget <= 0 or time_slice.is_over():
                 self._sum = total
                 return None
         self.close()

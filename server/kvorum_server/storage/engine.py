@@ -73,6 +73,10 @@ class EngineSnapshot(Protocol):
     It uses no resources until the next write to the engine.
     """
 
+    def clock(self) -> float:
+        """See ``Engine.clock``."""
+        ...
+
     def get(self, key: bytes) -> bytes | None:
         """Return the value stored under `key` in this snapshot, or None if the key is absent."""
         ...
@@ -92,8 +96,8 @@ class Engine(Protocol):
     """The interface of a storage engine: a sorted map from byte keys to byte values. Each key-value
     pair is called a row.
 
-    All methods except ``flush`` run in the node's main thread. A failed read or write raises
-    :class:`~.errors.EngineDamage`, which stops the process.
+    All methods except ``flush`` and ``get_many`` run in the node's main thread. A failed read or
+    write raises :class:`~.errors.EngineDamage`, which stops the process.
 
     Scans and snapshots do not see later writes, so a long read can pause while the node does other
     work. Use a snapshot if several scans must see the same data. Release both after use, because
@@ -102,6 +106,18 @@ class Engine(Protocol):
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value stored under `key`, or None if the key is absent."""
+        ...
+
+    def clock(self) -> float:
+        """Return seconds on a clock that advances at least while a read waits for the disk."""
+        ...
+
+    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
+        """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
+        ...
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the value of each key. Releases the GIL; other threads may call it too."""
         ...
 
     def scan(
@@ -116,6 +132,10 @@ class Engine(Protocol):
 
     def snapshot(self) -> EngineSnapshot:
         """Return a view that later writes do not change."""
+        ...
+
+    def bulk_snapshot(self) -> EngineSnapshot:
+        """Like ``snapshot``, for scans of whole tables. They read ahead and bypass the cache."""
         ...
 
     def flush(self) -> None:

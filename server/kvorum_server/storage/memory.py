@@ -24,6 +24,10 @@ class MemorySnapshot:
         self._readers = readers
         readers.add(self)
 
+    def clock(self) -> float:
+        """Return 0, because reads never wait."""
+        return 0.0
+
     def get(self, key: bytes) -> bytes | None:
         """Return the value stored under `key` in this snapshot, or None if the key is absent."""
         assert self in self._readers, "read from a closed snapshot"
@@ -72,6 +76,18 @@ class MemoryEngine:
         """Return the value stored under `key`, or None if the key is absent."""
         return self._rows.get(key)
 
+    def clock(self) -> float:
+        """Return 0, because reads never wait."""
+        return 0.0
+
+    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
+        """Return ``(True, get(key))``, because no row needs a disk read."""
+        return True, self.get(key)
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the value of each key."""
+        return [self.get(key) for key in keys]
+
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
@@ -101,6 +117,10 @@ class MemoryEngine:
     def snapshot(self) -> MemorySnapshot:
         """Return a view that later writes do not change."""
         return MemorySnapshot(self._rows, self._keys, self._readers)
+
+    def bulk_snapshot(self) -> MemorySnapshot:
+        """Return ``snapshot()``."""
+        return self.snapshot()
 
     def flush(self) -> None:
         """Do nothing, because this storage engine keeps its data only in memory."""

@@ -26,12 +26,14 @@ class Overlay:
     b'3'
     """
 
-    __slots__ = ("_keys", "_rows", "engine")
+    __slots__ = ("_keys", "_rows", "engine", "prefetched")
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
         self._rows: dict[bytes, bytes | None] = {}
         self._keys: list[bytes] | None = None
+        self.prefetched: dict[bytes, bytes | None] | None = None
+        """Current rows that were read for the entry or query that is running, or None."""
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -43,7 +45,16 @@ class Overlay:
         # Most lookups miss, and catching KeyError would cost three times as much.
         if key in self._rows:
             return self._rows[key]
+        prefetched = self.prefetched
+        if prefetched is not None and key in prefetched:
+            return prefetched[key]
         return self.engine.get(key)
+
+    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
+        """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
+        if key in self._rows:
+            return True, self._rows[key]
+        return self.engine.peek(key)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set a row."""

@@ -9,8 +9,10 @@ batches. Data and applied indexes are in the same batch and therefore stay consi
 import errno
 import os
 import re
+import resource
 import shutil
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from weakref import WeakSet
@@ -57,7 +59,7 @@ from kvorum_server.storage.manual_compaction import ManualCompaction
 from kvorum_server.storage.space_guard import (
     FLUSH_SLACK_BYTES,
     MEMTABLE_BLOOM_RATIO,
-    OPEN_FILES_MAX,
+    OPEN_FILES_MIN,
     SpaceGuard,
 )
 
@@ -78,6 +80,12 @@ LEVEL_0_FILES_MAX = 36
 """The number of RocksDB level 0 files at which writes are rejected until compaction catches up.
 More files would slow down reads, because a read must check all level 0 files.
 """
+
+OPEN_FILES_MAX = 1024
+"""An open file keeps its index and filter in memory, up to 0.7 MB for a file of 64 MB."""
+
+READAHEAD_BYTES = 256 * KIB
+"""The size of a bulk scan's reads. It has one buffer for each level and each level 0 file."""
 
 NO_SPACE = os.strerror(errno.ENOSPC)
 """The operating system's message, which RocksDB includes when the disk is full."""
@@ -116,6 +124,8 @@ class RocksEngine:
         EngineDamage: Files are missing or corrupt, or the database is not kvorum's.
     """
 
+    clock = staticmethod(time.perf_counter)
+
     def __init__(self, path: Path, config: Config, *, read_only: bool = False) -> None:
         self._directory = str(path)
         self._reserve_bytes = config.disk_reserve_bytes
@@ -146,6 +156,21 @@ class RocksEngine:
         except Exception as error:
             raise _failure("read", self._directory, error) from error
         return value
+
+    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
+        """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
+        found = self._database.key_may_exist(key, True)
+        assert isinstance(found, tuple)
+        may_exist, value = found
+        return not may_exist or value is not None, value
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the value of each key. Releases the GIL; other threads may call it too."""
+        try:
+            values: list[bytes | None] = self._database.get(keys)  # type: ignore[arg-type, assignment]
+        except Exception as error:
+            raise _failure("read", self._directory, error) from error
+        return values
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
@@ -195,6 +220,13 @@ class RocksEngine:
     def snapshot(self) -> "RocksSnapshot":
         """Return a view that later writes do not change."""
         return RocksSnapshot(self, self._unpinned)
+
+    def bulk_snapshot(self) -> "RocksSnapshot":
+        """Like ``snapshot``, for scans of whole tables. They read ahead and bypass the cache."""
+        snapshot = self.snapshot()
+        self._unpinned.discard(snapshot)
+        snapshot.pin(self._cursor(), self._cursor(is_bulk=True))
+        return snapshot
 
     def flush(self) -> None:
         """Make all previous writes durable. Releases the GIL, and writes may continue meanwhile."""
@@ -360,13 +392,13 @@ class RocksEngine:
         elif int.from_bytes(found, "big") > FORMAT:
             raise NewerFormat(self._directory, int.from_bytes(found, "big"), FORMAT)
 
-    def _cursor(self, bound: bytes | None = None) -> Cursor:
+    def _cursor(self, bound: bytes | None = None, *, is_bulk: bool = False) -> Cursor:
         """Return a new Cursor, which reads the database as it is now. It sees only keys below
         `bound`, or all keys if `bound` is None.
         """
         bound = END if bound is None else bound
         cursor = Cursor(
-            self._iterator(bound),
+            self._iterator(bound, is_bulk=is_bulk),
             self._iterator(bound, TOMBSTONES_MAX),
             bound,
             lambda error: _failure("read", self._directory, error),
@@ -374,8 +406,13 @@ class RocksEngine:
         self._cursors.add(cursor)
         return cursor
 
-    def _iterator(self, bound: bytes, tombstones_max: int = 0) -> RdictIter:
+    def _iterator(
+        self, bound: bytes, tombstones_max: int = 0, *, is_bulk: bool = False
+    ) -> RdictIter:
         options = ReadOptions()
+        if is_bulk:
+            options.set_readahead_size(READAHEAD_BYTES)
+            options.fill_cache(False)  # type: ignore[call-arg]  # stub is wrong
         # Delete obsolete files in the background, so that releasing the iterator does not block the
         # loop.
         options.set_background_purge_on_iterator_cleanup(True)
@@ -392,7 +429,8 @@ class RocksEngine:
         """
         if self._unpinned:
             for snapshot in list(self._unpinned):
-                snapshot.pin(self._cursor())
+                cursor = self._cursor()
+                snapshot.pin(cursor, cursor)
             self._unpinned.clear()
 
 
@@ -406,12 +444,15 @@ class RocksSnapshot:
 
     # The snapshots of rocksdict, the Python binding of RocksDB, cannot be used here. Their point
     # reads are correct, but their scans wrongly return rows that were written after the snapshot.
-    __slots__ = ("__weakref__", "_closed", "_cursor", "_engine", "_unpinned")
+    __slots__ = ("__weakref__", "_closed", "_cursor", "_engine", "_scan_cursor", "_unpinned")
+
+    clock = staticmethod(time.perf_counter)
 
     def __init__(self, engine: RocksEngine, unpinned: "WeakSet[RocksSnapshot]") -> None:
         self._engine = engine
         self._unpinned = unpinned
         self._cursor: Cursor | None = None
+        self._scan_cursor: Cursor | None = None
         self._closed = False
         unpinned.add(self)
 
@@ -434,26 +475,21 @@ class RocksSnapshot:
     ) -> Iterator[tuple[bytes, bytes]]:
         """Iterate lazily over the rows in [start, end), in key order or in reverse."""
         assert not self._closed, "read from a closed snapshot"
-        if self._cursor is None:
+        if self._scan_cursor is None:
             return self._engine.scan(start, end, reverse=reverse)
-        return walk_shared(self._cursor, start, end, reverse)
+        return walk_shared(self._scan_cursor, start, end, reverse)
 
     def close(self) -> None:
         """Release the snapshot. Idempotent. Scans that have started may continue."""
         self._closed = True
-        self._cursor = None
+        self._cursor = self._scan_cursor = None
         self._unpinned.discard(self)
 
-    def pin(self, cursor: Cursor) -> None:
-        """Make this snapshot read from the given `cursor`, whose RocksDB iterators do not see later
-        writes.
-
-        A new snapshot reads directly from the live database. The storage engine therefore calls
-        this method just before the first write after the snapshot was created.
-        """
+    def pin(self, cursor: Cursor, scan_cursor: Cursor) -> None:
+        """Serve gets from `cursor` and scans from `scan_cursor`. Call before the next write."""
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"
-        self._cursor = cursor
+        self._cursor, self._scan_cursor = cursor, scan_cursor
 
 
 def _failure(action: str, directory: str, error: Exception) -> Exception:
@@ -545,8 +581,11 @@ def _set_memory(options: Options, config: Config) -> None:
     # slow.
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO)
-    # Open files keep their index and filter in memory: at most 256 times 0.7 MB (64 MB files).
-    options.set_max_open_files(OPEN_FILES_MAX)
+    # An eighth of the descriptors is half of those that connections leave free.
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    options.set_max_open_files(max(OPEN_FILES_MIN, min(OPEN_FILES_MAX, limit // 8)))
+    # By default the limit is split among 64 shards, and a full shard closes files early.
+    options.set_table_cache_num_shard_bits(0)
     # Limit RocksDB's info log, which is otherwise unbounded.
     options.set_max_log_file_size(MIB)
     options.set_keep_log_file_num(2)

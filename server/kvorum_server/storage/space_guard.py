@@ -25,7 +25,8 @@ HELD_BYTES_MAX = 64 << 30
 """The largest memtable that RocksDB supports."""
 
 MEMTABLE_BLOOM_RATIO = 0.05
-OPEN_FILES_MAX = 256
+OPEN_FILES_MIN = 256
+"""RocksDB may keep at least this many files open, whatever the limit of the process."""
 
 # RocksDB's defaults, which apply while space is plentiful.
 COMPACTION_BYTES, BASE_LEVEL_BYTES, FILE_BYTES = 1600 * MIB, 256 * MIB, 64 * MIB
@@ -74,7 +75,7 @@ class SpaceGuard:
         if self._step_bytes // 2 < step < 2 * self._step_bytes:
             return  # changing options is slow
         self._step_bytes = step
-        file_bytes = max(MIB, step // 8, self._number("live-sst-files-size") // OPEN_FILES_MAX)
+        file_bytes = max(MIB, step // 8, self._number("live-sst-files-size") // OPEN_FILES_MIN)
         self._change(
             disable_auto_compactions="true",  # until the caller has checked that they fit
             max_compaction_bytes=step,

@@ -1,4 +1,4 @@
-"""Disk faults: full, failing, stuck, corrupt, wiped and outdated disks.
+"""Disk faults: full, failing, slow, stuck, corrupt, wiped and outdated disks.
 
 A full, slow or failing disk at worst stops the process. Durable data survives, and the node
 restarts. *Corruption* destroys durable data: bit flips in the log, unreadable rows, lost state
@@ -25,6 +25,8 @@ from tests.simulator.world.disk import SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 from tests.simulator.world.node import Node
 from tests.simulator.world.world import Ambush
+
+READ_SECONDS = (0.0002, 0.001, 0.006)
 
 STEPS_MAX = 30
 """The maximum number of disk operations or sends before a scheduled disk error occurs."""
@@ -66,6 +68,7 @@ class DiskFaults:
             (options.fill_every, self._fill),
             (options.error_every, self._fail),
             (options.stick_every, self._stick),
+            (options.slow_reads_every, self._slow_down_reads),
             (options.flip_every, self._flip),
             (options.corrupt_rows_every, self._corrupt_rows),
             (options.lose_state_every, self._lose_state),
@@ -108,6 +111,17 @@ class DiskFaults:
         node = self._victim(self._cluster.machines)
         self._cluster.count("disk stuck")
         node.stick_disk(self._schedule.wait(self._options.stick_mean))
+
+    def _slow_down_reads(self) -> None:
+        node = self._victim(self._cluster.machines)
+        engine, seconds = node.engine, self._generator.choice(READ_SECONDS)
+        self._note(node, "slow reads", f"a read takes {seconds} s")
+        engine.read_seconds = seconds
+
+        def end() -> None:
+            engine.read_seconds = 0.0
+
+        self._schedule.later(self._options.stick_mean, end)
 
     # --- Corruption ---
 

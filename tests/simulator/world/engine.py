@@ -12,10 +12,13 @@ wrong value, because the real engine checksums every block. *Lost* files revert 
 older or empty state. That state looks valid, so a node can detect the loss only by comparing it
 with the write-ahead log.
 
+While ``read_seconds`` is set, each read of a row outside a small cache advances ``clock``.
+
 ``copy`` returns a backup.
 """
 
 import random
+from collections import deque
 from collections.abc import Iterator, Mapping
 from weakref import WeakSet
 
@@ -25,11 +28,18 @@ from kvorum_server.storage.memory import MemoryEngine, MemorySnapshot
 
 Row = tuple[bytes, bytes]
 
+CACHED_ROWS_MAX = 8
+CACHED_BLOCKS_MAX = 256
+BLOCK_ROWS = 8
+"""The number of rows that a scan gets from one disk read."""
+READAHEAD_ROWS = 256
+"""The same for a bulk scan."""
 
-class CorruptSnapshot(MemorySnapshot):
-    """A snapshot with some corrupt rows."""
 
-    __slots__ = ("_corrupt",)
+class SimulatedSnapshot(MemorySnapshot):
+    """A snapshot that has the corrupt rows and the slow reads of its engine."""
+
+    __slots__ = ("_corrupt", "_engine", "scan_rows")
 
     def __init__(
         self,
@@ -37,18 +47,28 @@ class CorruptSnapshot(MemorySnapshot):
         keys: list[bytes],
         readers: "WeakSet[object]",
         corrupt: frozenset[bytes],
+        engine: "SimulatedEngine",
     ) -> None:
         super().__init__(rows, keys, readers)
         self._corrupt = corrupt
+        self._engine = engine
+        self.scan_rows = BLOCK_ROWS
+
+    def clock(self) -> float:
+        """See ``Engine``."""
+        return self._engine.clock()
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row, or raise EngineDamage if it is corrupt."""
         _check_readable(key, self._corrupt)
-        return super().get(key)
+        row = super().get(key)
+        self._engine.waited += self._engine.read_seconds
+        return row
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
         """Yield rows in order, and raise EngineDamage at the first corrupt one."""
-        return _readable(super().scan(start, end, reverse=reverse), self._corrupt)
+        rows = self._engine.slowed(super().scan(start, end, reverse=reverse), self.scan_rows)
+        return _readable(rows, self._corrupt) if self._corrupt else rows
 
 
 class SimulatedEngine(MemoryEngine):
@@ -64,11 +84,15 @@ class SimulatedEngine(MemoryEngine):
 
     __slots__ = (
         "_batches",
+        "_cached",
+        "_cached_blocks",
         "_corrupt",
         "_durable",
         "_fallback_state",
         "_flushed",
         "_randomness",
+        "read_seconds",
+        "waited",
         "was_corrupt",
     )
 
@@ -82,23 +106,67 @@ class SimulatedEngine(MemoryEngine):
         self._corrupt: frozenset[bytes] = frozenset()
         self.was_corrupt = False
         """Whether any row was corrupt since the last crash. Old snapshots may still have it."""
+        self.read_seconds = 0.0
+        self.waited = 0.0
+        """The total time for which reads have blocked the event loop."""
+        self._cached: deque[bytes] = deque(maxlen=CACHED_ROWS_MAX)
+        self._cached_blocks: deque[bytes] = deque(maxlen=CACHED_BLOCKS_MAX)
+
+    def clock(self) -> float:
+        """See ``Engine``."""
+        return self.waited
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row or None, or raise EngineDamage if it is corrupt."""
         if self._corrupt:
             _check_readable(key, self._corrupt)
+        if self._needs_disk(key):
+            self.waited += self.read_seconds
+            self._cached.append(key)
         return super().get(key)
+
+    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
+        """See ``Engine``."""
+        return (False, None) if self._needs_disk(key) else (True, self.get(key))
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Read rows as a thread does, without blocking the event loop."""
+        waited = self.waited
+        rows = super().get_many(keys)
+        self.waited = waited
+        return rows
+
+    def _needs_disk(self, key: bytes) -> bool:
+        # Bloom filters answer for absent rows.
+        return self.read_seconds > 0 and key in self._rows and key not in self._cached
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
         """Yield rows in order, and raise EngineDamage at the first corrupt one."""
-        rows = super().scan(start, end, reverse=reverse)
+        rows = self.slowed(super().scan(start, end, reverse=reverse), BLOCK_ROWS)
         return _readable(rows, self._corrupt) if self._corrupt else rows
 
-    def snapshot(self) -> MemorySnapshot:
+    def slowed(self, rows: Iterator[Row], rows_per_read: int) -> Iterator[Row]:
+        """Return `rows`, with the delays of a slow disk."""
+
+        def delayed() -> Iterator[Row]:
+            for number, row in enumerate(rows):
+                if number % rows_per_read == 0 and row[0] not in self._cached_blocks:
+                    self.waited += self.read_seconds
+                    self._cached_blocks.append(row[0])
+                yield row
+
+        return delayed() if self.read_seconds else rows
+
+    def snapshot(self) -> SimulatedSnapshot:
         """Return a view that later writes do not change."""
-        if self._corrupt:
-            return CorruptSnapshot(self._rows, self._keys, self._readers, self._corrupt)
-        return super().snapshot()
+        return SimulatedSnapshot(self._rows, self._keys, self._readers, self._corrupt, self)
+
+    def bulk_snapshot(self) -> MemorySnapshot:
+        """See ``Engine``."""
+        snapshot = self.snapshot()
+        if isinstance(snapshot, SimulatedSnapshot):
+            snapshot.scan_rows = READAHEAD_ROWS
+        return snapshot
 
     def drop(self, space: int) -> None:
         """Delete all rows of one replica, even corrupt ones. `space` identifies its key prefix."""

@@ -413,9 +413,11 @@ class Node:
         self.later(idle_in + self._generator.randrange(1, TURN_DELAY), self._turn)
 
     def _turn(self) -> None:
+        waited = self.engine.waited
         effects = self.core.turn(self.clock(), wall_us=int(self.clock() * 1e6))
+        blocked = int((self.engine.waited - waited) * SECOND)
         self.world.observer.turn_finished(self, effects)
-        duration = self._delay(int(self.world.options.turn_mean * self.slowness))
+        duration = self._delay(int(self.world.options.turn_mean * self.slowness)) + blocked
         self._busy_until = self.world.scheduler.now + duration + TURN_STEPS
         steps = self.core.perform_effects(effects)
         self.later(duration, lambda: self._perform_effects(steps))
@@ -475,7 +477,8 @@ class Node:
         self._stuck_until = self.world.scheduler.now + duration
 
     def free_stuck_disk(self) -> None:
-        """Unblock the disk."""
+        """Unblock the disk, and end slow reads."""
+        self.engine.read_seconds = 0.0
         self._stuck_until = 0
 
     def _after_disk(self, mean: int, action: Action) -> None:
@@ -513,6 +516,17 @@ class Node:
             done()
 
         self._after_disk(self.world.options.flush_mean, finish)
+
+    def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
+        """Read rows after a random delay, and report them after another one."""
+        mean = 1 + int(self.engine.read_seconds * SECOND)
+        self.world.count("prefetches")
+
+        def read() -> None:
+            rows = self.engine.get_many(keys)
+            self.later(self._delay(mean), lambda: done(rows))
+
+        self.later(self._delay(mean), read)
 
     # --- Peers ---
 

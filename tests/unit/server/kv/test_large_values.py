@@ -22,6 +22,7 @@ from kvorum_server.kv.group_view import GroupView, restored_items
 from kvorum_server.kv.large_values import value_row_key
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, Table, escape, table_prefix
+from kvorum_server.storage.time_slice import stopped_clock
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 LARGE, OTHER = b"l" * 8192, b"o" * 8192
@@ -38,6 +39,8 @@ class CountingEngine(MemoryEngine):
 
 
 class CountingSnapshot:
+    clock = staticmethod(stopped_clock)
+
     def __init__(self, engine: CountingEngine, snapshot) -> None:
         self.engine, self.snapshot = engine, snapshot
         self.close = snapshot.close

@@ -22,6 +22,7 @@ from kvorum_server.events import (
     Proposed,
     Queried,
     Received,
+    RowsRead,
     Served,
     Ticked,
     Transition,
@@ -33,7 +34,7 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.storage.lost_state import without_states
 from kvorum_server.storage.record import Record
 from kvorum_server.storage.wal import WriteAheadLog
-from kvorum_server.types import Envelope, GroupId, NodeId
+from kvorum_server.types import DiskRead, Envelope, GroupId, NodeId
 from tests.simulator.world.disk import SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 
@@ -118,6 +119,7 @@ class Machine:
         )
         self.writes: list[Write] = []
         self.flushes: list[tuple[int, int]] = []
+        self.reads: list[DiskRead] = []
         self.sent: list[tuple[NodeId, Envelope]] = []
         self.answers: dict[int, wire.Result] = {}
         self.transitions: list[Transition] = []
@@ -142,6 +144,7 @@ class Machine:
         for reply in effects.replies:
             results = map(wire.Result.FromString, reply.results)
             self.answers.update(zip(reply.ids, results, strict=True))
+        self.reads += effects.reads
         self.transitions += effects.transitions
         self.served += effects.served
         self.manager.check_invariants()
@@ -168,14 +171,21 @@ class Machine:
         self.engine.finish_flush(flush_position)
         return self.turn(Flushed(number))
 
+    def read(self) -> Effects:
+        """Complete the oldest pending read."""
+        read = self.reads.pop(0)
+        return self.turn(RowsRead(read, self.engine.get_many(read.keys)))
+
     def settle(self) -> None:
         """Sync, flush and process events until the node has no local work left."""
         again = False
-        while self.writes or self.flushes or again:
+        while self.writes or self.flushes or self.reads or again:
             if self.writes:
                 again = self.sync().again
             elif self.flushes:
                 again = self.flush().again
+            elif self.reads:
+                again = self.read().again
             else:
                 again = self.turn().again
 

@@ -16,7 +16,7 @@ from kvorum_server.events import Flushed, Proposed, Received
 from kvorum_server.node import logs
 from kvorum_server.node.node import Node
 from kvorum_server.node.status import node_status, resident_bytes
-from kvorum_server.node.worker import Worker
+from kvorum_server.node.worker import Readers, Worker
 from kvorum_server.storage.errors import DirectoryInUse, DiskFailure
 from kvorum_server.storage.filedisk import LocalFile
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
@@ -201,3 +201,12 @@ def test_log_format_and_level_are_applied(
     (line,) = capsys.readouterr().err.splitlines()
     assert "disk full" in line
     assert (line[0] == "{") == (log_format == "json")
+
+
+async def test_readers_return_rows_in_the_order_of_the_keys() -> None:
+    keys = [b"%d" % number for number in range(150)]
+    done = asyncio.get_running_loop().create_future()
+    readers = Readers(lambda part: [key + b"!" for key in part], done.set_exception)
+    readers.read(keys, done.set_result)
+    assert await done == [key + b"!" for key in keys]
+    readers.stop()

@@ -9,6 +9,7 @@ import random
 import subprocess
 import sys
 import threading
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -328,3 +329,22 @@ def test_directory_name_does_not_affect_error_classification(tmp_path: Path) -> 
     assert not EngineDamage(
         "write", str(named), f"IO error: {named}/1.sst: No space left"
     ).is_corruption
+
+
+def test_peek_does_not_read_an_uncached_row(tmp_path: Path) -> None:
+    with closing(RocksEngine(tmp_path, Config(block_cache_bytes=0))) as engine:
+        engine.write({b"key": b"value"})
+        assert engine.peek(b"key") == (True, b"value")
+        engine.flush()
+        assert engine.peek(b"key") == (False, None)
+
+
+def test_bulk_snapshot_ignores_later_writes_in_gets_during_a_scan(tmp_path: Path) -> None:
+    rows = {b"k%d" % number: b"old" for number in range(5)}
+    with closing(RocksEngine(tmp_path, Config())) as engine:
+        engine.write(rows)
+        engine.flush()
+        snapshot = engine.bulk_snapshot()
+        engine.write({b"k0": None, b"k3": b"new", b"k9": b"new"})
+        seen = [(key, row, snapshot.get(b"k0")) for key, row in snapshot.scan(b"k", b"l")]
+        assert seen == [(key, b"old", b"old") for key in rows]
