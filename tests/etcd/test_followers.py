@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import signal
 
+import aiohttp
 import grpc.aio
 import pytest
 
@@ -104,3 +105,36 @@ async def test_outage_ends_the_stream_instead_of_cancelling_watches(tmp_path):
                 stack.callback(other.signal, signal.SIGCONT)
         for client in clients:
             assert (await failure(client.read()))[0] == "UNAVAILABLE"
+
+
+REQUIRE_LEADER = {"metadata": [("hasleader", "true")]}
+NO_LEADER = ("UNAVAILABLE", statuses.NO_LEADER.message)
+
+
+async def test_hasleader_survives_a_failover_but_not_the_loss_of_the_quorum(tmp_path):
+    async with running_cluster(tmp_path) as cluster, at_follower(cluster) as (node, etcd):
+        leader = await cluster.leader()
+        early, late = WatchClient(etcd, **REQUIRE_LEADER), WatchClient(etcd, **REQUIRE_LEADER)
+        await early.create(key=b"k")
+        leader.kill()
+        await late.create(key=b"k")
+        await etcd.Put(pb.PutRequest(key=b"k"))
+        assert (await early.read()).events
+        assert (await late.read()).events
+
+        renewals, patient = etcd.LeaseKeepAlive(**REQUIRE_LEADER), etcd.LeaseKeepAlive()
+        for stream in (renewals, patient):
+            await stream.write(pb.LeaseKeepAliveRequest(ID=1))
+            await stream.read()
+        next(one for one in cluster.nodes if one not in (node, leader)).kill()
+        for stream in (early, late, renewals):
+            assert await failure(stream.read()) == NO_LEADER
+        assert not patient.done()
+        assert await failure(WatchClient(etcd, **REQUIRE_LEADER).create(key=b"k")) == NO_LEADER
+        read = pb.RangeRequest(key=b"k", serializable=True)
+        assert await failure(etcd.Range(read, **REQUIRE_LEADER)) == NO_LEADER
+        assert (await etcd.Range(read)).kvs
+        url = f"http://{node.address}/v3/kv/range"
+        async with aiohttp.ClientSession(headers={"Grpc-Metadata-Hasleader": "true"}) as session:
+            response = await session.post(url, json={"key": "aw==", "serializable": True})
+            assert (await response.json())["message"] == NO_LEADER[1]

@@ -9,7 +9,7 @@ from google.protobuf.descriptor_pb2 import ServiceDescriptorProto
 from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.cluster_pb2 import StatusResponse
-from kvorum_proto.command_pb2 import Error
+from kvorum_proto.command_pb2 import NOT_LEADER, Error
 from kvorum_server.clients.logins import Logins
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.auth import AuthService
@@ -19,11 +19,13 @@ from kvorum_server.etcd.election import ElectionService
 from kvorum_server.etcd.errors import (
     STREAM_NEEDS_LOGIN,
     USER_EMPTY,
+    EtcdError,
     failure_of,
     failure_of_rejection,
 )
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.kv import KvService
+from kvorum_server.etcd.leader_monitor import LeaderMonitor
 from kvorum_server.etcd.lease import LeaseService
 from kvorum_server.etcd.lock import LockService
 from kvorum_server.etcd.maintenance import MaintenanceService
@@ -32,7 +34,7 @@ from kvorum_server.etcd.watch import WatchService
 from kvorum_server.gateway.backend import Backend, LocalNode
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
-from kvorum_server.gateway.statuses import INVALID_TOKEN, STOPPED, Failure
+from kvorum_server.gateway.statuses import INVALID_TOKEN, NO_LEADER, STOPPED, Failure
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.http2.call import STREAMING, UNARY, Call, CallHandler
 from kvorum_server.transport.http2.router import Method, OpenCall
@@ -82,6 +84,7 @@ class EtcdApi:
         self.backend = gateway.backend
         self._tasks = tasks
         self._keyspace: Keyspace | None = None
+        self._leader: LeaderMonitor | None = None
         kv, lease = KvService(node.config, reclaims), LeaseService(node.config)
         queues = WaitQueues(node, kv, lease)
         services: dict[str, Mapping[str, EtcdMethod]] = {
@@ -99,6 +102,7 @@ class EtcdApi:
             for service, methods in services.items()
             for name, method in methods.items()
         }
+        self._streams = {name for name in self.methods if streaming_of(name)[1]}
         self.grpc_methods = {
             f"/{name}": Method(
                 partial(self._bind, name),
@@ -114,7 +118,28 @@ class EtcdApi:
         """
         if self._keyspace is None:
             self._keyspace = Keyspace(self._node.manager, self._node.config.etcd_tag)
+            self._leader = LeaderMonitor(self._node.manager, self._keyspace.group)
         return self._keyspace
+
+    def check_leader(self, now: float) -> None:
+        """End the streams that require a leader if this node is cut off. Call this periodically."""
+        try:
+            self.keyspace()
+        except EtcdError:
+            return
+        assert self._leader is not None
+        self._leader.update(now)
+        if self._leader.is_cut_off:
+            self._gateway.streams.end_requiring_leader(self._streams)
+
+    def _context(self, name: str, exchange: Exchange, backend: Backend) -> Context:
+        context, leader = Context(exchange, backend, self.keyspace()), self._leader
+        if not backend.remote.requires_leader or leader is None or leader.has_leader:
+            return context
+        # The clients of a failed leader resume their streams here during the election.
+        if name in self._streams and not leader.is_cut_off:
+            return context
+        raise EtcdError(NO_LEADER)
 
     async def serve(self, name: str, exchange: Exchange, backend: Backend) -> Failure | None:
         """Serve one authorized call of the method `name` in the current task. Return the error to
@@ -122,7 +147,7 @@ class EtcdApi:
         """
         method = self.methods[name]
         try:
-            context = Context(exchange, backend, self.keyspace())
+            context = self._context(name, exchange, backend)
             with backend.embedded():
                 if method.is_endless:
                     serve = partial(method.serve, context)
@@ -143,7 +168,7 @@ class EtcdApi:
     async def _serve_stepped(self, name: str, backend: Backend, call: TaskCall) -> None:
         method = self.methods[name]
         try:
-            context = Context(call, backend, self.keyspace())
+            context = self._context(name, call, backend)
             if method.is_endless:
                 end = partial(_interrupt, name, backend, call)
                 streams = self._gateway.streams
@@ -172,9 +197,11 @@ def _interrupt(name: str, backend: Backend, call: TaskCall, error: Error | None)
 
 
 def _interruption(name: str, backend: Backend, error: Error | None) -> Failure:
-    """Return the failure of a call that lost its authorization, or whose node is stopping."""
+    """Return the failure of a call that lost its authorization, its leader or its node."""
     if error is None:
         return STOPPED
+    if error.code == NOT_LEADER:
+        return NO_LEADER
     return _for_method(name, failure_of_rejection(error, backend.remote))
 
 

@@ -2,11 +2,11 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterator
 from typing import TypeAlias
 
 from kvorum import ClientClosed
-from kvorum_proto.command_pb2 import UNAVAILABLE, Error
+from kvorum_proto.command_pb2 import NOT_LEADER, UNAVAILABLE, Error
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -123,6 +123,13 @@ class OpenStreams:
         self.begin_shutdown()
         if self._timer is not None:
             self._timer.cancel()
+
+    def end_requiring_leader(self, methods: Container[str]) -> None:
+        """End the calls of `methods` that require a leader, with the code NOT_LEADER."""
+        for (method, caller, _), calls in list(self._calls.items()):
+            if caller.requires_leader and method in methods:
+                for interrupt in list(calls):
+                    interrupt(Error(code=NOT_LEADER))
 
     def check_credentials(self) -> None:
         """End the calls whose credentials are no longer valid."""

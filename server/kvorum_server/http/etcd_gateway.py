@@ -1,6 +1,7 @@
 """etcd's JSON gateway: its API as ``POST /v3/...``, and ``/version`` and ``/health``."""
 
 import contextlib
+import dataclasses
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
@@ -182,6 +183,8 @@ class JsonGateway:
             raise EtcdError(kvorum_failure(Status.UNAUTHENTICATED, reason))
         # Cookies and Basic authentication are ignored, because browsers add them automatically.
         caller = connection.calls(token_in(headers.get("Authorization", "")))
+        if headers.get("Grpc-Metadata-Hasleader") == "true":
+            caller = dataclasses.replace(caller, requires_leader=True)
         if error := self._guard.authorize(name, caller):
             raise EtcdError(failure_of_rejection(error, caller))
         connection.served(name)

@@ -548,6 +548,7 @@ class Node:
         now = self._health_at = self._loop.time()
         self._server.health.set_serving(self._health.update(now))
         self._activity.update(now)
+        self.etcd.check_leader(now)
 
     def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()

@@ -22,6 +22,8 @@ class RemoteCaller:
     names: Names = NO_NAMES
     """The names in the caller's certificate."""
     token: str = ""
+    requires_leader: bool = False
+    """Whether the call has etcd's metadata ``hasleader``."""
 
     @property
     def host(self) -> str:

@@ -1,7 +1,7 @@
 """Selects the handler of each call on a connection, and authorizes the caller."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -17,6 +17,8 @@ from kvorum_server.transport.status import ERROR_KEY, Status
 
 HeaderFields: TypeAlias = tuple[tuple[bytes, bytes], ...]
 OpenCall: TypeAlias = Callable[[Call], CallHandler]
+CallKey: TypeAlias = tuple[bytes, bytes, bool]
+"""A call's path and credentials, and whether it requires a leader."""
 
 PACKAGE: Final = "kvorum.v1."
 """The protobuf package prefix of kvorum's gRPC methods. It is removed from a method's name before
@@ -111,8 +113,8 @@ class Router:
         self._methods = methods
         self._authorize = authorize
         self._open_plain = open_plain
-        self._authorizations: dict[tuple[bytes, bytes], Authorization] = {}
-        """A cache of successful authorization checks, keyed by (request path, credentials)."""
+        self._authorizations: dict[CallKey, Authorization] = {}
+        """A cache of successful authorization checks."""
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:
@@ -141,7 +143,7 @@ class Router:
             return
         # etcd's clients send their token without a scheme, under either name.
         credentials = headers.get(b"authorization") or headers.get(b"token", b"")
-        key = (path, credentials[:CREDENTIALS_BYTES_MAX])
+        key = (path, credentials[:CREDENTIALS_BYTES_MAX], headers.get(b"hasleader") == b"true")
         authorization = self._authorizations.get(key) or self._admit(call, key)
         if authorization is None:
             return
@@ -163,9 +165,9 @@ class Router:
         call.handler = self._open_plain(call, fields)
         call.account()
 
-    def _admit(self, call: Call, key: tuple[bytes, bytes]) -> Authorization | None:
+    def _admit(self, call: Call, key: CallKey) -> Authorization | None:
         """Return an ``Authorization`` if the client is allowed to make `call`. Otherwise reject the
-        call and return None. The argument `key` is the pair (request path, credentials).
+        call and return None.
         """
         path, credentials = key[0].decode("latin-1"), key[1].decode("latin-1")
         method = self._methods.get(key[0])
@@ -174,6 +176,8 @@ class Router:
             return None
         name, connection = path[1:].removeprefix(PACKAGE), self._connection
         caller = connection.calls(token_in(credentials))
+        if key[2]:
+            caller = replace(caller, requires_leader=True)
         reason = connection.check_tls(name)
         error = Error(code=UNAUTHENTICATED, message=reason) if reason else None
         if error := error or self._authorize(name, caller):
