@@ -19,7 +19,9 @@ from kvorum import TLS, AsyncClient
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.clients import logins
 from kvorum_server.etcd.api import DEFAULT_PACKAGE, PACKAGES, descriptor_of, streaming_of
+from kvorum_server.etcd.rejected_watch import REASON
 from kvorum_server.http.etcd_gateway import PATHS
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin, requirement_of
 from kvorum_server.transport.status import Status
@@ -50,6 +52,7 @@ WRONG_PASSWORD = (
 )
 TOO_MANY = ("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
 WATCH_DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+WATCH_INVALID_TOKEN = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
 OWN_CONNECTION = (*UNLIMITED, ("grpc.use_local_subchannel_pool", 1))
 
 
@@ -584,6 +587,48 @@ async def test_expired_token_ends_streams_so_that_clients_resume_them(tmp_path: 
             assert (status, "expired" in message) == ("UNAVAILABLE", True)
         read = pb.RangeRequest(key=b"k")
         assert await failure(stub.Range(read, metadata=metadata)) == INVALID_TOKEN
+
+
+@pytest.mark.parametrize("level", [5, 6])
+async def test_token_of_authenticate_expires_only_if_unused(tmp_path, monkeypatch, level):
+    monkeypatch.setattr(logins, "TOKEN_SECONDS", 5)
+    async with tls_node(tmp_path, initial_level=level) as (node, kv, stub):
+        await stub.AuthEnable(pb.AuthEnableRequest())
+        access, login = (
+            node.core.manager.access,
+            pb.AuthenticateRequest(name="root", password=PASSWORD),
+        )
+        used = [("token", (await stub.Authenticate(login)).token)]
+        streams = await open_streams(stub, metadata=used)
+        await kv.add_user("idle", password=PASSWORD)
+        login.name = "idle"
+        idle = (await stub.Authenticate(login)).token
+
+        async def has_expired() -> bool:
+            return not isinstance(access.identify("", idle), Identity)
+
+        await eventually(has_expired, "the unused token has expired")
+        node.gateway.streams.check_credentials()
+        await kv.put("k", "v")
+        assert (await streams[0].read()).events
+        read = stub.Range(pb.RangeRequest(key=b"k"), metadata=used)
+        assert (await read.code()).name == ("OK" if level == 6 else "UNAUTHENTICATED")
+        await kv.set_password("root", "new")
+        for stream in streams:
+            assert (await failure(stream.read()))[0] == "UNAVAILABLE"
+
+
+async def test_watch_with_an_invalid_token_is_created_as_canceled(tmp_path):
+    async with tls_node(tmp_path) as (_, _, stub):
+        await stub.AuthEnable(pb.AuthEnableRequest())
+        watch = stub.Watch(metadata=[("token", "forged")])
+        for key in (b"a", b"b"):
+            await watch.write(pb.WatchRequest(create_request={"key": key}))
+        for _ in range(2):
+            response = await watch.read()
+            assert (response.created, response.canceled, response.watch_id) == (True, True, -1)
+            assert response.cancel_reason == REASON == WATCH_INVALID_TOKEN
+        assert (await failure(watch.read()))[0] == "UNAVAILABLE"
 
 
 async def test_changing_the_own_password_invalidates_the_token(tmp_path: Path) -> None:

@@ -33,6 +33,8 @@ REVOCATION_FIRST_LEVEL = 5
 """The first feature level at which certificates can be revoked."""
 KEY_ROTATION_LEVEL = 5
 """The first feature level at which the key that signs tokens can be rotated."""
+TOKEN_RENEWAL_LEVEL = 6
+"""The first feature level at which tokens can be renewed."""
 MONOTONIC_VERSIONS_LEVEL = 5
 """The feature level (the cluster's data format version) from which a password change always
 increases the user's password version.
@@ -48,6 +50,7 @@ ROLES_MAX = 1000
 GRANTS_MAX = 1000
 """Maximum number of grants per role."""
 NAME_BYTES_MAX = 64
+RENEWED_TOKENS_MAX = 100_000
 REVOKED_MAX = 10_000
 REVOKED_NAME_BYTES_MAX = 256
 
@@ -70,6 +73,8 @@ class AccountTable:
     revoked_certificates: dict[str, RevokedCertificate] = field(default_factory=dict)
     """The revoked certificates, keyed by serial number. They are rejected even if auth is disabled.
     """
+    token_ends: dict[bytes, int] = field(default_factory=dict)
+    """The expiry times of renewed tokens, by their claims. The catalog changes it in place."""
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:

@@ -97,6 +97,7 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
             | "place_group"
             | "recover_cluster"
             | "record_backup"
+            | "renew_tokens"
             | "report_group"
             | "set_token_key"
         ):

@@ -3,6 +3,9 @@
 A token contains the user's numeric id, a number that identifies the current password, and an expiry
 time. It is signed with a key that all nodes share. Nodes do not store tokens.
 
+Many of etcd's clients log in only once, so their tokens are *renewable*: while such a token is in
+use, nodes store a later expiry time for it in the catalog.
+
 A token becomes invalid when the password changes, the user is removed or auth is disabled. Expiry
 is checked against the timestamps in the Raft log of the cluster's metadata, so it does not depend
 on the local clock of a node.
@@ -13,10 +16,12 @@ import struct
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from dataclasses import dataclass
 
+from kvorum_proto.command_pb2 import TokenRenewal
 from kvorum_server.auth.accounts import AccountTable
 
 _CLAIMS = struct.Struct(">BQQQ")
-_FORMAT = 1
+_FIXED, _RENEWABLE = 1, 2
+"""The first byte of a token. Releases before 0.4 ignore it."""
 _SIGNATURE_BYTES = 32
 
 RESCUE_NUMBER = 0
@@ -46,14 +51,17 @@ class Identity:
 RESCUE = Identity(RESCUE_NUMBER, "(rescue)")
 
 
-def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
+def make_token(
+    accounts: AccountTable, identity: Identity, end: int, *, is_renewable: bool = False
+) -> str:
     """Return a signed login token for a user.
 
     `end` is the expiry time, in milliseconds on the cluster's clock (the timestamps in the log
     entries of Raft group 0).
     """
     assert accounts.state.token_key, "the token signing key is missing"
-    claims = _CLAIMS.pack(_FORMAT, identity.number, identity.password_version, end)
+    kind = _RENEWABLE if is_renewable else _FIXED
+    claims = _CLAIMS.pack(kind, identity.number, identity.password_version, end)
     return urlsafe_b64encode(claims + _sign(accounts, claims)).rstrip(b"=").decode()
 
 
@@ -75,12 +83,33 @@ def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
     return _verify(accounts, token, log_time)[2]
 
 
+def is_renewable(token: str) -> bool:
+    """Return whether `token` claims to be renewable. Its signature is not verified."""
+    return _decode(token).startswith(bytes([_RENEWABLE]))
+
+
+def due_renewal(
+    accounts: AccountTable, token: str, log_time: int, lifetime_ms: int
+) -> TokenRenewal | None:
+    """Return a renewal if the renewable `token` is valid and past half of its lifetime."""
+    try:
+        is_due = token_end(accounts, token, log_time) - log_time <= lifetime_ms // 2
+    except InvalidToken:
+        return None
+    claims = _decode(token)[: _CLAIMS.size]
+    return TokenRenewal(claims=claims, end=log_time + lifetime_ms) if is_due else None
+
+
+def _decode(token: str) -> bytes:
+    try:
+        return urlsafe_b64decode(token + "=" * (-len(token) % 4))
+    except ValueError:  # invalid base64, or a non-ASCII character
+        return b""
+
+
 def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int, int]:
     """Return the numeric user id, password version and expiry time of a valid login token."""
-    try:
-        data = urlsafe_b64decode(token + "=" * (-len(token) % 4))
-    except ValueError:  # invalid base64, or a non-ASCII character
-        data = b""
+    data = _decode(token)
     claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
     key = accounts.state.token_key
     if not key or not hmac.compare_digest(signature, _sign(accounts, claims)):
@@ -89,6 +118,7 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
             "again"
         )
     _, number, password_version, end = _CLAIMS.unpack(claims)
+    end = max(end, accounts.token_ends.get(claims, 0))
     if log_time >= end:
         raise InvalidToken("the token has expired: log in again")
     return number, password_version, end

@@ -18,7 +18,7 @@ from typing import TypeAlias
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
-from kvorum_proto.command_pb2 import Error, PasswordHash, User
+from kvorum_proto.command_pb2 import Error, PasswordHash, TokenRenewal, User
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, verify_password
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_claim import claimed_user
@@ -150,14 +150,18 @@ class Logins:
         is_verified = name and (not caller.token or claimed_user(caller.token) == name)
         return (name, "certificate") if is_verified else ("", "")
 
-    def issue(self, identity: Identity) -> str:
+    def issue(self, identity: Identity, *, is_renewable: bool = False) -> str:
         """Return a signed login token for a user who is already authenticated. Raise LoginRejected
         if this node has no key for signing tokens.
         """
         # The signing key was available before the password check, but may have been replaced since
         # then, for example after a cluster recovery.
         self._check_key()
-        return self._access.issue(identity, TOKEN_SECONDS)
+        return self._access.issue(identity, TOKEN_SECONDS, is_renewable=is_renewable)
+
+    def take_renewals(self) -> list[TokenRenewal]:
+        """Return the due renewals of the tokens that were used since the last call."""
+        return self._access.take_renewals(TOKEN_SECONDS)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
         """Log in the client `caller` with the user name `name` and `password`. Return a copy of

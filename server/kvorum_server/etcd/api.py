@@ -29,6 +29,7 @@ from kvorum_server.etcd.leader_monitor import LeaderMonitor
 from kvorum_server.etcd.lease import LeaseService
 from kvorum_server.etcd.lock import LockService
 from kvorum_server.etcd.maintenance import MaintenanceService
+from kvorum_server.etcd.rejected_watch import cancel_watches
 from kvorum_server.etcd.wait_queues import WaitQueues
 from kvorum_server.etcd.watch import WatchService
 from kvorum_server.gateway.backend import Backend, LocalNode
@@ -43,6 +44,7 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
 DEFAULT_PACKAGE = "etcdserverpb"
+WATCH = "etcdserverpb.Watch/Watch"
 
 
 def descriptor_of(name: str) -> MethodDescriptor:
@@ -108,6 +110,7 @@ class EtcdApi:
                 partial(self._bind, name),
                 STREAMING if streaming_of(name)[0] else UNARY,
                 failure_of_rejection,
+                self._open_rejected_watch if name == WATCH else None,
             )
             for name in self.methods
         }
@@ -190,6 +193,16 @@ class EtcdApi:
 
         return open_call
 
+    def _open_rejected_watch(self, caller: RemoteCaller, call: Call) -> CallHandler:
+        return TaskCall(call, caller, self._reject_watch, self._tasks)
+
+    async def _reject_watch(self, call: TaskCall) -> None:
+        try:
+            failure = await cancel_watches(call, self.keyspace())
+        except EtcdError:
+            failure = INVALID_TOKEN
+        call.call.finish(failure.status, failure.message)
+
 
 def _interrupt(name: str, backend: Backend, call: TaskCall, error: Error | None) -> None:
     failure = _interruption(name, backend, error)
@@ -207,7 +220,7 @@ def _interruption(name: str, backend: Backend, error: Error | None) -> Failure:
 
 def _for_method(name: str, failure: Failure) -> Failure:
     # etcd's Go client gives up its watches on any status but UNAVAILABLE, because etcd does
-    # not end a stream whose token has expired. The client logs in again when it resumes.
+    # not end a stream whose token is revoked. The client logs in again when it resumes.
     if failure in (INVALID_TOKEN, USER_EMPTY) and streaming_of(name)[0]:
         return STREAM_NEEDS_LOGIN
     return failure

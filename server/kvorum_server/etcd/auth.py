@@ -106,7 +106,7 @@ class AuthService:
             # The client is not logged in yet, so the limits on a user's calls do not apply.
             # `_logins` enforces its own limits on login attempts.
             identity = await self._logins.check(request.name, request.password, caller)
-            token = self._logins.issue(identity)
+            token = self._logins.issue(identity, is_renewable=True)
         response = etcd.AuthenticateResponse(header=context.header(), token=token)
         context.exchange.post(response.SerializeToString())
 

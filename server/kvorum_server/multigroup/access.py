@@ -21,11 +21,12 @@ from kvorum_proto.command_pb2 import (
     Query,
     RevokedCertificate,
     Role,
+    TokenRenewal,
     User,
 )
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.user_claim import claimed_user
-from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
+from kvorum_server.auth.accounts import CAPABILITIES, TOKEN_RENEWAL_LEVEL, AccountTable
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.permission_checks import authorize_capability, authorize_watch
@@ -34,6 +35,7 @@ from kvorum_server.auth.tokens import (
     RESCUE_NUMBER,
     Identity,
     InvalidToken,
+    due_renewal,
     make_token,
     read_token,
     token_end,
@@ -50,6 +52,8 @@ without confirming that the copy is current. After that, the node rejects reques
 enabled.
 """
 FRESH_MS = 1000
+RENEWALS_MAX = 1000
+"""The number of token renewals in one command. A further token is renewed at its next use."""
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
 
 RESCUE_ROLE = Role(
@@ -91,6 +95,8 @@ class Access:
         self._compiled: dict[int, Permissions] = {}
         self._compiled_of: AccountTable | None = None
         self._compiled_version = 0
+        self.used_tokens: set[str] = set()
+        """The renewable tokens that were accepted since the last :meth:`take_renewals`."""
 
     def tick(self, now: int) -> None:
         """Record the current time `now`. If this node's copy of the users and roles is up to date,
@@ -252,13 +258,22 @@ class Access:
         accounts = self._accounts
         return accounts is not None and bool(accounts.state.token_key)
 
-    def issue(self, identity: Identity, seconds: int) -> str:
+    def issue(self, identity: Identity, seconds: int, *, is_renewable: bool = False) -> str:
         """Return a login token for the authenticated user `identity`. It expires after
         `seconds`.
         """
         accounts = self._accounts
         assert accounts is not None
-        return make_token(accounts, identity, self.log_time + seconds * 1000)
+        end = self.log_time + seconds * 1000
+        return make_token(accounts, identity, end, is_renewable=is_renewable)
+
+    def take_renewals(self, seconds: int) -> list[TokenRenewal]:
+        """Return the due renewals of ``used_tokens``, whose lifetime is `seconds`, and clear it."""
+        accounts, tokens, self.used_tokens = self._accounts, self.used_tokens, set()
+        if accounts is None or self._directory.level < TOKEN_RENEWAL_LEVEL:
+            return []
+        due = [due_renewal(accounts, token, self.log_time, seconds * 1000) for token in tokens]
+        return [renewal for renewal in due if renewal is not None][:RENEWALS_MAX]
 
     def permissions(
         self, identity: Identity | None, *, allow_stale: bool = False

@@ -21,10 +21,12 @@ from kvorum_proto.command_pb2 import (
     JoinMember,
     RaiseLevel,
     RecordBackup,
+    RenewTokens,
     ReportGroup,
     SetMember,
     SetTokenKey,
     Submission,
+    TokenRenewal,
 )
 from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config
@@ -116,6 +118,8 @@ class MembershipManager:
         """Unsent commands that store the times of backups in the cluster's metadata. ``tick``
         periodically sends them to the leader of the metadata group and clears this attribute.
         """
+        self.token_renewals: list[TokenRenewal] = []
+        """Unsent renewals of tokens. ``tick`` sends them too."""
         self._ticks = self._checked_at = 0
         self._seen_catalog = 0
         self._seen: dict[GroupId, Configuration] = {}
@@ -148,6 +152,9 @@ class MembershipManager:
             for record in self.backup_records:
                 self.call(Submission(record_backup=record), outbox)
             self.backup_records = ()
+            if self.token_renewals:
+                renewals, self.token_renewals = RenewTokens(renewals=self.token_renewals), []
+                self.call(Submission(renew_tokens=renewals), outbox)
             catalog = self._directory.catalog
             if catalog is not None and catalog.level >= LIMITS_LEVEL:
                 release_removed_users(catalog.accounts, self._replicas.by_group.values())

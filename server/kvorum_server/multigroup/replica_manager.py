@@ -6,7 +6,7 @@ The main entry point is ``effects = manager.turn(now, events)``. One such call i
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from kvorum_proto.command_pb2 import UNAVAILABLE, WRONG_GROUP, RecordBackup
+from kvorum_proto.command_pb2 import UNAVAILABLE, WRONG_GROUP, RecordBackup, TokenRenewal
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.config import Config
@@ -86,8 +86,8 @@ class ReplicaManager:
     """Runs all Raft replicas of one node. It processes events and returns the network and log I/O
     for the caller to perform.
 
-    Only ``turn``, ``skip_ticks``, ``moved_to`` and ``record_backups`` change its state. The other
-    public methods and properties are read-only.
+    Only ``turn``, ``skip_ticks``, ``moved_to``, ``record_backups`` and ``renew_tokens`` change its
+    state. The other public methods and properties are read-only.
     """
 
     def __init__(
@@ -165,6 +165,10 @@ class ReplicaManager:
         seconds later. They are not retried.
         """
         self._membership.backup_records = records
+
+    def renew_tokens(self, renewals: Sequence[TokenRenewal]) -> None:
+        """Send `renewals` to the catalog in the background. They are not retried."""
+        self._membership.token_renewals += renewals
 
     # --- Start ---
 

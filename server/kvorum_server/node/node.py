@@ -231,6 +231,7 @@ class Node:
         self._activity = ActivityLog(self._instruments, self._loop.time())
         write_audit = self._open_audit_log(resources)
         guard, logins = CallGuard(manager.access, write_audit), Logins(manager.access, write_audit)
+        self._logins = logins
         tasks = Tasks(lambda error: self._log.error("call failed", reason=repr(error)))
         self.gateway = Gateway(core, guard=guard, dial=self._dialler.open, tasks=tasks)
         self.etcd = EtcdApi(
@@ -558,6 +559,7 @@ class Node:
         manager = self.core.manager
         self.absences.update(manager.peers, now)
         manager.record_backups(self.last_backups.unrecorded(manager.directory.catalog, time.time()))
+        manager.renew_tokens(self._logins.take_renewals())
         if step := self.clock_steps.check(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))
         alarm = plaintext_alarm(manager, self.config)

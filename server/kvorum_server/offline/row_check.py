@@ -31,6 +31,7 @@ from kvorum_proto.command_pb2 import (
     Result,
     RevokedCertificate,
     Role,
+    TokenRenewal,
     User,
 )
 from kvorum_server.kv.large_values import (
@@ -99,6 +100,7 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
     Table.AUTH: AuthState,
     Table.REVOKED_CERTIFICATE: RevokedCertificate,
     Table.BACKUP: RecordBackup,
+    Table.TOKEN: TokenRenewal,
 }
 
 

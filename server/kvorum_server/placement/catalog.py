@@ -35,12 +35,19 @@ from kvorum_proto.command_pb2 import (
     Role,
     SetMember,
     Submission,
+    TokenRenewal,
     User,
 )
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_FIRST_LEVEL
-from kvorum_server.auth.accounts import KEY_ROTATION_LEVEL, REVOCATION_FIRST_LEVEL, AccountTable
+from kvorum_server.auth.accounts import (
+    KEY_ROTATION_LEVEL,
+    RENEWED_TOKENS_MAX,
+    REVOCATION_FIRST_LEVEL,
+    TOKEN_RENEWAL_LEVEL,
+    AccountTable,
+)
 from kvorum_server.config import Config
 from kvorum_server.placement.bootstrap import REPLICAS_LEVEL, catalog_voters
 from kvorum_server.placement.roster import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, Roster
@@ -67,6 +74,9 @@ STAMP_MS = 300_000
 current time. This is done only while auth is enabled, because the expiry of login tokens depends on
 the persisted time.
 """
+
+TOKEN_SWEEP_MS = 60_000
+"""The interval at which the renewals of expired tokens are deleted."""
 
 BOOTSTRAP_FIRST_LEVEL = 5
 """The lowest feature level (version of the data formats) that can be set as part of creating a
@@ -195,8 +205,8 @@ class CatalogMachine:
             return _invalid(
                 "recover_cluster can only be run by `kvorum-server recover` on a stopped node"
             )
-        if arm == "record_backup":
-            return _invalid("record_backup is internal; only cluster nodes may send it")
+        if arm in ("record_backup", "renew_tokens"):
+            return _invalid(f"{arm} is internal; only cluster nodes may send it")
         if submission.session or submission.HasField("request"):
             return _invalid(
                 "a command for the catalog (group 0) must not have a session or request id; it "
@@ -299,6 +309,8 @@ class CatalogMachine:
         assert entry.stamp >= self._meta.stamp, "log time must not decrease"
         results: list[bytes] = []
         self.hash_due = False
+        if entry.stamp // TOKEN_SWEEP_MS != self._meta.stamp // TOKEN_SWEEP_MS:
+            self._delete_expired_tokens(entry.stamp)
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
                 submissions = _parse(entry.payload)
@@ -329,7 +341,10 @@ class CatalogMachine:
         if arm == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
             self._record_backup(submission.record_backup)
             return None
-        if arm not in CATALOG_COMMANDS or arm == "record_backup":
+        if arm == "renew_tokens" and self._level >= TOKEN_RENEWAL_LEVEL:
+            self._renew_tokens(submission.renew_tokens.renewals)
+            return None
+        if arm not in CATALOG_COMMANDS or arm in ("record_backup", "renew_tokens"):
             return Error(
                 code=ErrorCode.MALFORMED,
                 message="the request is not a supported command for changing the cluster's "
@@ -354,6 +369,21 @@ class CatalogMachine:
             self.backups[command.group] = command.at
             row = RecordBackup(group=command.group, at=command.at).SerializeToString()
             self._overlay.put(self._key(Table.BACKUP, _GROUP.pack(command.group)), row)
+
+    def _renew_tokens(self, renewals: Iterable[TokenRenewal]) -> None:
+        ends = self.accounts.token_ends
+        for renewal in renewals:
+            has_capacity = renewal.claims in ends or len(ends) < RENEWED_TOKENS_MAX
+            if has_capacity and renewal.end > ends.get(renewal.claims, 0):
+                ends[renewal.claims] = renewal.end
+                row = renewal.SerializeToString(deterministic=True)
+                self._overlay.put(self._key(Table.TOKEN, renewal.claims), row)
+
+    def _delete_expired_tokens(self, log_time: int) -> None:
+        ends = self.accounts.token_ends
+        for claims in [claims for claims, end in ends.items() if end <= log_time]:
+            del ends[claims]
+            self._overlay.delete(self._key(Table.TOKEN, claims))
 
     def _change_users(self, submission: Submission, index: int) -> Error | None:
         if self._level < USERS_FIRST_LEVEL:
@@ -673,6 +703,8 @@ class CatalogMachine:
             accounts.state = AuthState.FromString(row)
         revoked = map(RevokedCertificate.FromString, self._scan(Table.REVOKED_CERTIFICATE))
         accounts.revoked_certificates = {one.serial: one for one in revoked}
+        renewals = map(TokenRenewal.FromString, self._scan(Table.TOKEN))
+        accounts.token_ends = {one.claims: one.end for one in renewals}
         return meta, level, roster, accounts
 
     def _load_backups(self) -> dict[GroupId, float]:

@@ -65,7 +65,7 @@ FREEING_COMMANDS = frozenset(
 - Commands that end transactions.
 """
 
-NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup"})
+NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup", "renew_tokens"})
 """Internal commands that only other nodes may send."""
 
 SMALL_BATCH_BYTES = 16 << 10

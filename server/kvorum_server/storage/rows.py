@@ -74,6 +74,7 @@ class Table(enum.IntEnum):
     AUTH = 23
     REVOKED_CERTIFICATE = 24
     BACKUP = 25
+    TOKEN = 26
 
 
 class DamagedRows(StorageError):

@@ -17,7 +17,7 @@ from kvorum_proto.shorten import shorten
 from kvorum_server.auth.auditor import described
 from kvorum_server.auth.permission_checks import authorize_capability
 from kvorum_server.auth.permissions import Capability
-from kvorum_server.auth.tokens import Identity
+from kvorum_server.auth.tokens import Identity, is_renewable
 from kvorum_server.multigroup.access import Access
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
@@ -215,14 +215,18 @@ class CallGuard:
         self, method: str, caller: RemoteCaller, is_recheck: bool = False
     ) -> Error | None:
         """Check whether `caller` may call `method`. Return None if so, or the error to
-        reply with. A recheck of an admitted call is audited only if it fails.
+        reply with. A recheck of an admitted call is audited only if it fails, and ignores the
+        expiry of a renewable token.
         """
         required = requirement_of(method)
         # A node reads the status of others, also before it joins their cluster.
         node = caller.names.node if required == "status" or method in ETCD_HEALTH_METHODS else ""
         if isinstance(required, NoLogin) or (node and not self._access.is_removed_node(node)):
             return None
-        error, identity = None, self._access.identify(caller.names.user, caller.token)
+        error, may_renew = None, is_renewable(caller.token)
+        identity = self._access.identify(
+            caller.names.user, caller.token, allow_expired=is_recheck and may_renew
+        )
         if isinstance(identity, Error) and node and not caller.token:
             reason = f"the certificate is of node {node}, which was removed from this cluster"
             error, identity = Error(code=PERMISSION_DENIED, message=reason), None
@@ -230,6 +234,8 @@ class CallGuard:
             error, identity = identity, None
         else:
             error = self._access.check_capability(identity, required)
+        if may_renew and error is None and identity is not None:
+            self._access.used_tokens.add(caller.token)
         if error is not None or (required in ("members", "backup") and not is_recheck):
             self._write_audit(
                 user=caller.names.user if identity is None else identity.name,

@@ -49,6 +49,8 @@ class Method:
     bind: Callable[[RemoteCaller], OpenCall]
     kind: int = UNARY
     explain: Callable[[Error, RemoteCaller], tuple[Status, str]] | None = None
+    open_invalid_token: Callable[[RemoteCaller, Call], CallHandler] | None = None
+    """Creates the handler that rejects a call with an invalid token, if a status is not enough."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,6 +187,10 @@ class Router:
             ending = None if explain is None else explain(error, caller)
             call.kind, call.handler = method.kind, Rejection(call, error, ending)
             call.is_rejected = True
+            is_invalid_token = error.code == UNAUTHENTICATED and bool(caller.token) and not reason
+            if is_invalid_token and method.open_invalid_token is not None:
+                call.handler = method.open_invalid_token(caller, call)
+                call.pin(CALL_OVERHEAD_BYTES)
             return None
         connection.served(name)
         required = requirement_of(name)

@@ -19,6 +19,8 @@ from kvorum_server.events import (
 from kvorum_server.kv.rows import encoded_owner
 from kvorum_server.multigroup.access import STALE_MS_MAX
 from kvorum_server.placement.catalog import STAMP_MS
+from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.multigroup.manager_setup import (
@@ -150,6 +152,38 @@ def test_idle_catalog_persists_time_for_token_expiry() -> None:
     rejection = machine.manager.access.identify("", token)
     assert isinstance(rejection, wire.Error)
     assert "expired" in rejection.message
+
+
+def test_renewed_token_survives_a_restart_and_expires_when_unused() -> None:
+    machine = Guarded(dataclasses.replace(GUARDED, tick_ms=1000)).machine
+    machine.tick(10)
+    access = machine.manager.access
+    renewable, fixed = access.issue(BOB, 200, is_renewable=True), access.issue(BOB, 200)
+
+    def use_both() -> list[wire.TokenRenewal]:
+        for token in (renewable, fixed):
+            caller = RemoteCaller("127.0.0.1:1", token=token)
+            assert CallGuard(access, lambda **_: None).authorize("Store/Get", caller) is None
+        return access.take_renewals(200)
+
+    assert use_both() == []
+    machine.tick(150)
+    (renewal,) = use_both()
+    machine.manager.renew_tokens([renewal, wire.TokenRenewal(claims=renewal.claims, end=1)])
+    machine.tick(10)
+    machine.start()
+    machine.tick(120)
+    access, catalog = machine.manager.access, machine.manager.directory.catalog
+    assert access.identify("", renewable) == BOB
+    assert isinstance(access.identify("", fixed), wire.Error)
+    machine.tick(400)
+    assert isinstance(access.identify("", renewable), wire.Error)
+    assert not catalog.accounts.token_ends
+    catalog.check_invariants()
+
+
+def test_client_cannot_renew_tokens(node: Guarded) -> None:
+    assert node.change(renew_tokens={"renewals": [{"claims": b"c", "end": 1 << 60}]}).code
 
 
 def test_catalog_without_users_writes_no_timestamps() -> None:
