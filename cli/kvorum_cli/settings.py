@@ -18,6 +18,7 @@ import functools
 import keyword
 import math
 import os
+import re
 from collections import UserDict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -431,6 +432,27 @@ class Number(_IntegerType):
             )
             self.fail(f"{number} must be {bounds}", parameter, context)
         return number
+
+
+class LeaseId(Number):
+    """A click type for a lease id: decimal, or hexadecimal with ``0x`` or as etcdctl prints it.
+
+    >>> [LeaseId().convert(text, None, None) for text in ("26", "0x1a", "000000000000001a")]
+    [26, 26, 26]
+    >>> [LeaseId().convert(text, None, None) for text in ("0000000000000010", "1000000000000000")]
+    [16, 1000000000000000]
+    """
+
+    def __init__(self) -> None:
+        super().__init__(1)
+
+    def convert(
+        self, value: Any, parameter: click.Parameter | None, context: click.Context | None
+    ) -> int:
+        """Parse the id and check its bounds."""
+        text = str(value).lower()
+        is_hexadecimal = re.fullmatch(r"0x[0-9a-f]{1,16}|(?![1-9][0-9]*$)[0-9a-f]{16}", text)
+        return super().convert(int(text, 16) if is_hexadecimal else value, parameter, context)
 
 
 class Seconds(_FloatType):

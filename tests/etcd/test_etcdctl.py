@@ -503,3 +503,11 @@ async def test_unsupported_commands_name_the_remedy(tmp_path: Path) -> None:
         assert "kvorum verify" in await ctl.run("endpoint hashkv")
         await ctl.run("user add root:secret")
         assert re.search("auth cannot be enabled yet: .* TLS", await ctl.run("auth enable"))
+
+
+async def test_cli_accepts_the_lease_ids_of_etcdctl(cluster, kv, kvorum):
+    lease = (await Etcdctl(cluster.endpoints).run("lease grant 600")).split()[1]
+    await asyncio.to_thread(kvorum, "put", "k", "v", "--lease", lease)
+    assert (await kv.get("k")).lease == int(lease, 16)
+    await asyncio.to_thread(kvorum, "lease", "revoke", lease)
+    assert await kv.get("k") is None

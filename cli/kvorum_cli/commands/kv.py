@@ -18,7 +18,7 @@ import click
 from kvorum import AsyncClient, Conflict, Item, PutResult
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name, open_input
-from kvorum_cli.settings import Command, Number, Seconds, call, settings
+from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
     escape,
     json_item,
@@ -70,7 +70,7 @@ def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the value from a file, '-' for standard input.")
 @click.option("--ttl", type=Seconds(), metavar="SECONDS", help="Delete KEY after this time.")
-@click.option("--lease", type=Number(1), metavar="ID", help="Delete KEY when this lease ends.")
+@click.option("--lease", type=LeaseId(), metavar="ID", help="Delete KEY when this lease ends.")
 def put(
     key: str, value: str | None, file: str | None, ttl: float | None, lease: int | None
 ) -> None:

@@ -25,7 +25,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
-    Number,
+    LeaseId,
     Seconds,
     call,
     settings,
@@ -40,12 +40,16 @@ RENEWALS_PER_TTL = 3
 @click.group(cls=CommandGroup)
 @click.pass_context
 def lease(context: click.Context) -> None:
-    """Manage leases, which delete their keys on expiry."""
+    """Manage leases, which delete their keys on expiry.
+
+    A lease ID is decimal, or hexadecimal as etcdctl prints it. Write 0x before a hexadecimal ID
+    that could be read as a decimal one.
+    """
     show_help_without_subcommand(context)
 
 
 def _lease_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
-    return click.argument("lease", type=Number(1))
+    return click.argument("lease", type=LeaseId())
 
 
 @lease.command(
