@@ -137,6 +137,8 @@ class Watcher:
         Set when the watch sends more than ``SMALL_REPLY_BYTES`` of events at once. Cleared by the
         next call of :meth:`_advanced`, so only a bounded number of events skip the check.
         """
+        self._resumed_revision = 0
+        """The current revision when this watch last started or resumed."""
         self._quiet_ticks = 0
         self._is_progress_due = False
         self.sent_revision = 0
@@ -144,7 +146,7 @@ class Watcher:
 
     def resume(self) -> None:
         """Start or resume sending events."""
-        self._is_attached = True
+        self._is_attached, self._resumed_revision = True, self._keyspace.revision
         self.subscription.attach()
 
     def stop(self) -> None:
@@ -234,7 +236,7 @@ class Watcher:
                 self._pause(size)
                 return
             self._is_admitted |= size > SMALL_REPLY_BYTES
-            self._send_events(ready, size, end_revision - 1)
+            self._send_revisions(ready, end_revision - 1)
             self._batches, self._size = rest, sum([len(batch.encoded) for batch in rest])
             self._buffers.resize(self, 0)
         if self._size > self._buffers.response_bytes_max:
@@ -262,9 +264,24 @@ class Watcher:
                 return [*batches[:index], head], [tail, *batches[index + 1 :]]
         return batches, []
 
-    def _send_events(self, batches: list[EventBatch], size: int, revision: int) -> None:
-        if not self._may_fragment or size <= self._buffers.fragment_bytes:
-            self._send(revision, b"".join([batch.encoded for batch in batches]))
+    def _send_revisions(self, batches: list[EventBatch], revision: int) -> None:
+        """Send the events up to `revision`. Like etcd, combine revisions only while catching up."""
+        if batches[-1].last_revision <= self._resumed_revision:
+            self._send_events(batches, revision)
+            return
+        same: list[EventBatch] = []
+        for batch in batches:
+            for part in self._encoder.by_revision(batch):
+                if same and same[0].last_revision != part.last_revision:
+                    self._send_events(same, same[0].last_revision)
+                    same = []
+                same.append(part)
+        self._send_events(same, revision)
+
+    def _send_events(self, batches: list[EventBatch], revision: int) -> None:
+        encoded = [batch.encoded for batch in batches]
+        if not self._may_fragment or sum(map(len, encoded)) <= self._buffers.fragment_bytes:
+            self._send(revision, b"".join(encoded))
             return
         # etcd's client discards the fragments of a response if another response interrupts them.
         fragments = list(_fragments(batches, self._buffers.fragment_bytes))

@@ -53,6 +53,8 @@ class EventBatch:
         """Cached results of ``EventEncoder.split``. Maps n to a pair of batches, which hold
         ``self.events[:n]`` and ``self.events[n:]``.
         """
+        self.revisions: list[EventBatch] = []
+        """The cached result of ``EventEncoder.by_revision``."""
 
 
 class EventEncoder:
@@ -81,6 +83,18 @@ class EventEncoder:
             parts = self.batch_of(batch.events[:count]), self.batch_of(batch.events[count:])
             batch.parts[count] = parts
         return parts
+
+    def by_revision(self, batch: EventBatch) -> list[EventBatch]:
+        """Split `batch` into one batch per revision."""
+        events = batch.events
+        if batch.last_count == len(events):
+            return [batch]
+        if not batch.revisions:
+            groups: dict[int, list[WatchEvent]] = {}
+            for event in events:
+                groups.setdefault(event.item.mod_revision, []).append(event)
+            batch.revisions = [self.batch_of(group) for group in groups.values()]
+        return batch.revisions
 
     def shared_batch_of(self, watch_events: bytes) -> EventBatch:
         """Decode the serialized ``WatchEvents`` message `watch_events` into an ``EventBatch``. The

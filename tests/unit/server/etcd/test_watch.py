@@ -289,3 +289,22 @@ async def test_shutdown_ends_the_stream_as_unavailable(tmp_path):
         await client.create(key=b"a")
         served.node.begin_stop()
         assert await failure(client.read()) == ("UNAVAILABLE", statuses.STOPPED.message)
+
+
+async def test_only_a_watch_that_catches_up_gets_several_revisions_per_response(tmp_path):
+    async with serving(tmp_path) as served:
+        for key in KEYS:
+            await served.kv.put(key, "old")
+        client = WatchClient(served.etcd)
+        await client.create(**ALL_KEYS, start_revision=1)
+        await client.until_progress()
+        puts = [[{"request_put": {"key": key + end}} for end in (b"", b"2")] for key in KEYS]
+        await asyncio.gather(*(served.etcd.Txn(pb.TxnRequest(success=pair)) for pair in puts))
+        responses, _ = await client.until_progress()
+        assert [[event.kv.mod_revision for event in one.events] for one in responses] == [
+            [one.header.revision] * 2 for one in responses
+        ]
+        assert len(responses) == len(KEYS)
+        await client.create(**ALL_KEYS, start_revision=1)
+        responses, _ = await client.until_progress()
+        assert len(responses) < len(KEYS)
