@@ -1,7 +1,7 @@
 """The standard gRPC health service, ``grpc.health.v1.Health``, for load balancers."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BytesValue
@@ -22,6 +22,8 @@ class HealthService:
         self._services = ("", *services)
         self._is_serving = self._is_stopping = False
         self._changed = asyncio.Event()
+        self.refresh: Callable[[], object] = lambda: None
+        """Makes the node call :meth:`set_serving` now."""
 
     def set_serving(self, is_serving: bool) -> None:
         """Set the gRPC health status to SERVING or NOT_SERVING, and notify open ``Health.Watch``
@@ -57,12 +59,14 @@ class HealthService:
             await context.abort(
                 Status.NOT_FOUND, "the health check names a service that this node does not have"
             )
+        self.refresh()
         return self._response(service)
 
     async def list(self, request: bytes, context: ServicerContext) -> bytes:
         """Return the health status of every service (``Health.List``). The response is encoded by
         hand, because older releases of grpcio-health-checking lack its message type.
         """
+        self.refresh()
         return b"".join(
             _first_field(_first_field(name.encode()) + b"\x12\x02" + self._response(name))
             for name in self._services
@@ -73,6 +77,7 @@ class HealthService:
         until the node stops (``Health.Watch``).
         """
         service, sent = await _service_in(request, context), None
+        self.refresh()
         while True:
             changed, is_last = self._changed, self._is_stopping
             if sent != (response := self._response(service)):

@@ -37,7 +37,7 @@ from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
 from kvorum_server.gateway.statuses import INVALID_TOKEN, NO_LEADER, STOPPED, Failure
 from kvorum_server.transport.call_guard import CallGuard
-from kvorum_server.transport.http2.call import STREAMING, UNARY, Call, CallHandler
+from kvorum_server.transport.http2.call import STREAMING, UNARY, Call, CallCounts, CallHandler
 from kvorum_server.transport.http2.router import Method, OpenCall
 from kvorum_server.transport.http2.task_call import TaskCall, Tasks
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -105,12 +105,14 @@ class EtcdApi:
             for name, method in methods.items()
         }
         self._streams = {name for name in self.methods if streaming_of(name)[1]}
+        self.call_counts = {name: CallCounts() for name in self.methods}
         self.grpc_methods = {
             f"/{name}": Method(
                 partial(self._bind, name),
                 STREAMING if streaming_of(name)[0] else UNARY,
                 failure_of_rejection,
                 self._open_rejected_watch if name == WATCH else None,
+                self.call_counts[name],
             )
             for name in self.methods
         }
@@ -123,6 +125,11 @@ class EtcdApi:
             self._keyspace = Keyspace(self._node.manager, self._node.config.etcd_tag)
             self._leader = LeaderMonitor(self._node.manager, self._keyspace.group)
         return self._keyspace
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether calls that require a leader are accepted."""
+        return self._leader is not None and self._leader.has_leader
 
     def check_leader(self, now: float) -> None:
         """End the streams that require a leader if this node is cut off. Call this periodically."""

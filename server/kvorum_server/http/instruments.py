@@ -68,7 +68,7 @@ class Instruments:
         """Maps the name of each replica log event, such as "state lost", to how often it occurred.
         """
         self.campaigns = 0
-        self.leader_changes = 0
+        self.leader_changes: Counter[GroupId] = Counter()
         self._leaders: dict[GroupId, str | int] = {}
 
     def record_turn(self, effects: Effects, started_at: float, ended_at: float) -> None:
@@ -92,7 +92,7 @@ class Instruments:
         leader = transition.details["leader"]
         if leader and leader != self._leaders.get(transition.group):
             self._leaders[transition.group] = leader
-            self.leader_changes += 1
+            self.leader_changes[transition.group] += 1
 
     def _count(self, served: Served, answered_at: float) -> None:
         operation = served.operation

@@ -19,10 +19,25 @@ from prometheus_client.registry import Collector
 
 from kvorum_proto.cluster_pb2 import GroupStatus, StatusResponse
 from kvorum_proto.command_pb2 import ErrorCode
+from kvorum_server.etcd.api import EtcdApi, streaming_of
+from kvorum_server.etcd.errors import EtcdError
 from kvorum_server.http.instruments import Histogram, Instruments
 from kvorum_server.http.probes import Check
+from kvorum_server.transport.http2.call import CallCounts
 from kvorum_server.transport.rejections import Limit
+from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP
+
+CALL_TYPES = {
+    (False, False): "unary",
+    (False, True): "server_stream",
+    (True, True): "bidi_stream",
+}
+CODE_NAMES = {status: status.name.title().replace("_", "") for status in Status} | {
+    Status.OK: "OK",
+    Status.CANCELLED: "Canceled",
+}
+"""The names of the status codes in Go."""
 
 
 class Metrics(Collector):
@@ -33,7 +48,9 @@ class Metrics(Collector):
         instruments: Instruments,
         status: Callable[[], StatusResponse],
         checks: Callable[[], Sequence[Check]],
+        etcd: EtcdApi | None = None,
     ) -> None:
+        self._etcd = etcd
         self._instruments = instruments
         self._status = status
         self._checks = checks
@@ -68,6 +85,8 @@ class Metrics(Collector):
         yield _spare_voters(status)
         yield from _peer_metrics(status)
         yield from _consensus_metrics(self._instruments)
+        if self._etcd is not None:
+            yield from _etcd_metrics(self._etcd, self._instruments, status)
 
 
 def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
@@ -278,7 +297,7 @@ def _consensus_metrics(instruments: Instruments) -> Iterator[Metric]:
     yield CounterMetricFamily(
         "kvorum_leader_changes",
         "Leader changes observed by this node.",
-        instruments.leader_changes,
+        instruments.leader_changes.total(),
     )
     yield CounterMetricFamily(
         "kvorum_snapshots_installed",
@@ -307,6 +326,63 @@ def _certificates(status: StatusResponse) -> Iterator[Metric]:
             lifetime.add_metric((certificate,), not_after - not_before)
     yield expiry
     yield lifetime
+
+
+def _etcd_metrics(
+    api: EtcdApi, instruments: Instruments, status: StatusResponse
+) -> Iterator[Metric]:
+    """Yield the metrics under etcd's names, or none if this node cannot serve etcd's API."""
+    try:
+        group = api.keyspace().group
+    except EtcdError:
+        return
+    is_leader = any(one.group == group and one.role == "leader" for one in status.groups)
+    for name, text, value in (
+        ("server_has_leader", "Whether this node is in contact with a leader.", api.has_leader),
+        ("server_is_leader", "Whether this node leads the partition of etcd's keys.", is_leader),
+        ("mvcc_db_total_size_in_bytes", "Size of the database files.", status.storage_used_bytes),
+    ):
+        yield _gauge(f"etcd_{name}", text, value)
+    if status.storage_quota_bytes:  # etcd's alerts divide by the quota
+        yield GaugeMetricFamily(
+            "etcd_server_quota_backend_bytes", "The storage quota.", status.storage_quota_bytes
+        )
+    yield CounterMetricFamily(
+        "etcd_server_leader_changes_seen",
+        "Leader changes in the partition of etcd's keys.",
+        instruments.leader_changes[group],
+    )
+    text = "Duration of a write-ahead log sync."
+    yield _histogram("etcd_disk_wal_fsync_duration_seconds", text, {"": instruments.syncs})
+    yield from _call_metrics(api.call_counts)
+
+
+def _call_metrics(calls: Mapping[str, CallCounts]) -> Iterator[Metric]:
+    names = ("grpc_service", "grpc_method", "grpc_type")
+    started = CounterMetricFamily(
+        "grpc_server_started", "Started calls of etcd's API.", labels=names
+    )
+    handled = CounterMetricFamily(
+        "grpc_server_handled", "Completed calls of etcd's API.", labels=(*names, "grpc_code")
+    )
+    for method, counts in calls.items():
+        labels = (*method.split("/"), CALL_TYPES[streaming_of(method)])
+        started.add_metric(labels, counts.started)
+        for status, name in CODE_NAMES.items():
+            if counts.ended[status.value] or status is Status.OK:
+                handled.add_metric((*labels, name), counts.ended[status.value])
+    yield started
+    yield handled
+    yield CounterMetricFamily(
+        "etcd_network_client_grpc_received_bytes",
+        "Size of the gRPC requests of etcd's API.",
+        sum(counts.received_bytes for counts in calls.values()),
+    )
+    yield CounterMetricFamily(
+        "etcd_network_client_grpc_sent_bytes",
+        "Size of the gRPC responses of etcd's API.",
+        sum(counts.sent_bytes for counts in calls.values()),
+    )
 
 
 def _gauge(name: str, text: str, value: float) -> Metric:

@@ -46,6 +46,7 @@ from kvorum_server.http.dashboard import Dashboard
 from kvorum_server.http.etcd_gateway import JsonGateway
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
+from kvorum_server.http.probes import Check
 from kvorum_server.http.rest.api import RestApi
 from kvorum_server.http.server import HttpServer
 from kvorum_server.initial_cluster import split_address
@@ -258,6 +259,7 @@ class Node:
             fail=self._fail,
             rejections=self._rejections,
         )
+        server.health.refresh = self._current_checks
         await self._start_dns(resources)
         await http.start(self.config.http_listen, FileBudget.of(self.config).probes)
         await server.start()
@@ -328,7 +330,7 @@ class Node:
 
     def _make_http(self, guard: CallGuard, logins: Logins) -> HttpServer:
         self._health = Health(self.core.manager, lambda: bool(self.core.member.joins))
-        checks = self._health.checks
+        checks = self._current_checks
         dashboard = Dashboard(
             self.gateway, self.config, guard=guard, logins=logins, hosts=self._hosts
         )
@@ -339,9 +341,10 @@ class Node:
         rest = RestApi(
             self.core, self.gateway, calls=calls, guard=guard, logins=logins, hosts=self._hosts
         )
+        metrics = Metrics(self._instruments, lambda: node_status(self), checks, self.etcd)
         return HttpServer(
             checks=checks,
-            metrics=Metrics(self._instruments, lambda: node_status(self), checks).page,
+            metrics=metrics.page,
             pages=[*dashboard.routes(), *etcd.routes(), *rest.routes()],
             calls=calls,
             key_bytes_max=self.config.key_bytes_max,
@@ -550,6 +553,12 @@ class Node:
         self._server.health.set_serving(self._health.update(now))
         self._activity.update(now)
         self.etcd.check_leader(now)
+
+    def _current_checks(self) -> tuple[Check, ...]:
+        """Return the readiness checks. The periodic result lags behind a node that starts."""
+        if self._health_at:
+            self._check_health()
+        return self._health.checks()
 
     def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()

@@ -72,6 +72,17 @@ class CallHandler(Protocol):
         ...
 
 
+class CallCounts:
+    """The metrics of one gRPC method."""
+
+    def __init__(self) -> None:
+        self.started = 0
+        self.ended = [0] * len(Status)
+        """The number of completed calls, indexed by status code."""
+        self.received_bytes = 0
+        self.sent_bytes = 0
+
+
 class CallContext:
     """The state that all calls on one HTTP/2 connection share, such as the HTTP/2 state machine and
     the counts of buffered bytes.
@@ -111,6 +122,7 @@ class Call:
         """
         self.recheck: Callable[[Call], None] | None = None
         """Authorizes the call again, and ends it on failure."""
+        self.counts: CallCounts | None = None
         self.is_rejected = False
         """Whether the handler discards the request message."""
         self.kind = UNARY
@@ -229,6 +241,8 @@ class Call:
         # A call holds memory if its message did not arrive together with its headers.
         is_late = self._held_bytes > 0 and not self.has_request
         self.has_request = True
+        if self.counts is not None:
+            self.counts.received_bytes += len(message)
         if is_late:
             self.account()
             if self.recheck is not None:
@@ -312,6 +326,9 @@ class Call:
         if self.is_over:
             return
         engine, stream_id = self._context.engine, self.stream_id
+        if self.counts is not None:
+            self.counts.sent_bytes += len(message)
+            self.counts.ended[0] += 1
         self._end(len(message))
         try:
             engine.send_response(stream_id, RESPONSE_HEADERS)
@@ -327,7 +344,10 @@ class Call:
         """
         if not self._has_sent_headers:
             self.send_headers(RESPONSE_HEADERS)
-        prefix = PREFIX.pack(0, len(message) + len(suffix))
+        size = len(message) + len(suffix)
+        if self.counts is not None:
+            self.counts.sent_bytes += size
+        prefix = PREFIX.pack(0, size)
         if len(message) <= SMALL_REPLY_BYTES:
             self.send_body(prefix + message + suffix)
         else:
@@ -360,6 +380,7 @@ class Call:
 
     def finish(self, status: Status, message: str = "", metadata: Metadata = ()) -> None:
         """End a gRPC call with a status, after the messages that are already queued."""
+        self._count_end(status)
         trailers = trailers_for(status, message, metadata)
         self.finish_with(trailers if self._has_sent_headers else RESPONSE_HEADERS + trailers)
 
@@ -416,12 +437,23 @@ class Call:
             self._cancel()
         self._context.unsent_responses -= 1
 
+    def start_counting(self, counts: CallCounts | None) -> None:
+        """Record this call in `counts`, if its method has any."""
+        if counts is not None:
+            self.counts = counts
+            counts.started += 1
+
     def _cancel(self) -> None:
         if not self.is_over:
+            self._count_end(Status.CANCELLED)
             handler, self.is_half_closed = self.handler, True
             self._end(0)
             if handler is not None:
                 handler.cancelled()
+
+    def _count_end(self, status: Status) -> None:
+        if self.counts is not None and not self.is_over:
+            self.counts.ended[status.value] += 1
 
     def _end(self, queued_bytes: int) -> None:
         """Mark the call as finished, detach its handler and release the memory of its request.

@@ -9,7 +9,7 @@ from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, ErrorCode
 from kvorum_proto.shorten import shorten
 from kvorum_server.transport.call_guard import Authorize, NoLogin, requirement_of, status_of
 from kvorum_server.transport.connection import Connection
-from kvorum_server.transport.http2.call import PLAIN, UNARY, Call, CallHandler
+from kvorum_server.transport.http2.call import PLAIN, UNARY, Call, CallCounts, CallHandler
 from kvorum_server.transport.http2.engine import HEADER_BYTES_MAX
 from kvorum_server.transport.http2.messages import BadRequest, parse_timeout
 from kvorum_server.transport.remote_caller import RemoteCaller, token_in
@@ -51,6 +51,7 @@ class Method:
     explain: Callable[[Error, RemoteCaller], tuple[Status, str]] | None = None
     open_invalid_token: Callable[[RemoteCaller, Call], CallHandler] | None = None
     """Creates the handler that rejects a call with an invalid token, if a status is not enough."""
+    counts: CallCounts | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +66,7 @@ class Authorization:
     kind: int
     pinned_bytes: int
     recheck: Callable[[Call], None]
+    counts: CallCounts | None
 
 
 class Rejection:
@@ -149,6 +151,7 @@ class Router:
         authorization = self._authorizations.get(key) or self._admit(call, key)
         if authorization is None:
             return
+        call.start_counting(authorization.counts)
         timeout = headers.get(b"grpc-timeout")
         if timeout is not None:
             call.deadline = call.received_at + parse_timeout(timeout)
@@ -187,6 +190,7 @@ class Router:
             ending = None if explain is None else explain(error, caller)
             call.kind, call.handler = method.kind, Rejection(call, error, ending)
             call.is_rejected = True
+            call.start_counting(method.counts)
             is_invalid_token = error.code == UNAUTHENTICATED and bool(caller.token) and not reason
             if is_invalid_token and method.open_invalid_token is not None:
                 call.handler = method.open_invalid_token(caller, call)
@@ -196,7 +200,9 @@ class Router:
         required = requirement_of(name)
         pinned_bytes = CALL_OVERHEAD_BYTES if required is NoLogin.PUBLIC else 0
         recheck = partial(self._recheck, method, name, caller, self._accounts_version)
-        authorization = Authorization(method.bind(caller), method.kind, pinned_bytes, recheck)
+        authorization = Authorization(
+            method.bind(caller), method.kind, pinned_bytes, recheck, method.counts
+        )
         if not isinstance(required, str):  # the use of a capability is audited for each call
             if len(self._authorizations) >= AUTHORIZATIONS_MAX:
                 self._authorizations.clear()

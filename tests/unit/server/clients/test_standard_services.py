@@ -17,6 +17,7 @@ from kvorum_server.clients import health_service, reflection_service
 from kvorum_server.node.node import Node
 from kvorum_server.node.routes import SERVICES
 from tests.kit.cluster import eventually
+from tests.kit.local_etcd_api import serving
 from tests.kit.local_node import local_node
 
 SERVING, NOT_SERVING = HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERVING
@@ -145,3 +146,12 @@ async def test_invalid_reflection_request_is_rejected(
 ) -> None:
     call = reflect(channel, reflection_service.SERVICES[0], request_)
     assert await asyncio.wait_for(call.code(), 30) is grpc.StatusCode.INVALID_ARGUMENT
+
+
+async def test_check_does_not_wait_for_the_periodic_update(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvorum_server.node.node.HEALTH_SECONDS", 1e9)
+    async with serving(tmp_path) as served:
+        await served.kv.put("k", "v")
+        await served.kv.members()
+        async with grpc.aio.insecure_channel(served.node.config.listen) as channel:
+            assert await next_status(call_health(channel, "Check")) == SERVING

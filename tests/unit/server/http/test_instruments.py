@@ -117,9 +117,9 @@ def test_elections_and_new_leaders_are_counted() -> None:
     instruments = Instruments()
     changes = [role(Role.CANDIDATE, 0), role(Role.LEADER, 1), role(Role.FOLLOWER, 0)]
     instruments.record_turn(effects_with(transitions=[*changes, role(Role.FOLLOWER, 1)]), 0.0, 0.0)
-    assert (instruments.campaigns, instruments.leader_changes) == (1, 1)
+    assert (instruments.campaigns, instruments.leader_changes.total()) == (1, 1)
     instruments.record_turn(effects_with(transitions=[role(Role.FOLLOWER, 2)]), 0.0, 0.0)
-    assert instruments.leader_changes == 2
+    assert instruments.leader_changes.total() == 2
 
 
 def test_activity_is_kept_for_limited_number_of_intervals() -> None:
