@@ -109,7 +109,7 @@ class LimitExceeded(InvalidRequest):
 
 
 class RangeTooLarge(InvalidRequest):
-    """An atomic `delete_range` matched more keys than the server's `range_keys_max`."""
+    """An atomic `delete_range`, a compare or a transaction's scan covers too many keys."""
 
 
 class NotAnInteger(InvalidRequest):

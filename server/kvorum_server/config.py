@@ -220,7 +220,9 @@ class Config:
         1,
     )
     transaction_depth_max: int = _option(32, "Maximum nesting depth of a txn.", 1)
-    range_keys_max: int = _option(1000, "Maximum keys that one delete-range command may delete.", 1)
+    range_keys_max: int = _option(
+        1000, "Maximum keys that one step of a range delete may delete.", 1
+    )
     scan_page_keys_max: int = _option(1000, "Maximum items in one page of a scan.", 1)
     scan_page_bytes_max: int = _option(1 * MIB, "Maximum size of one page of a scan.", 1)
     scan_slice_rows: int = _option(

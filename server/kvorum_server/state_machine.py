@@ -156,6 +156,11 @@ class StateMachine(Protocol):
     hash_due: bool
     """Whether the last applied entry requests a hash of the resulting state."""
 
+    unfinished: Sequence[Submission]
+    """The rest of the last applied entry (see ``kv/sweep.py``). Until ``continue_entry`` has
+    emptied it, the state must not be read.
+    """
+
     effort: int
     """A running total of the work that applied commands have done, used to limit how much is
     applied at a time.
@@ -206,6 +211,10 @@ class StateMachine(Protocol):
         An entry without commands, or with a malformed payload, has no results. It only advances the
         applied index and the group's clock.
         """
+        ...
+
+    def continue_entry(self) -> None:
+        """Run the next step of ``unfinished``. ``apply`` first runs all steps that are left."""
         ...
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:

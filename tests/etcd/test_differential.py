@@ -38,7 +38,7 @@ def test_random_requests_show_no_undocumented_difference(
     succeeded = {kind for kind, outcome in comparison.outcomes if outcome == "OK"}
     assert len(succeeded) == 11, "every type of request has succeeded"
     assert comparison.events > count
-    assert comparison.differences[Row.LARGE_DELETE] > 0, "the large phases have run"
+    assert comparison.large_deletes > 0, "the large phases have run"
 
 
 def test_every_tolerated_difference_is_documented() -> None:

@@ -112,10 +112,18 @@ async def test_scans_of_several_groups_are_merged_by_key() -> None:
 async def test_delete_range_continues_beyond_the_key_limit(kv: AsyncClient) -> None:
     await kv.put_many({f"range/{number:04}": "x" for number in range(1500)})
     with pytest.raises(RangeTooLarge, match="range_keys_max is 1000"):
-        await kv.delete_range(prefix="range/", atomic=True)
+        await kv.delete_range(prefix="range/", atomic=True, previous=True)
     few = await kv.delete_range("range/0000", "range/0003", previous=True, atomic=True)
     assert [item.key for item in few.previous] == [b"range/0000", b"range/0001", b"range/0002"]
     assert (await kv.delete_range(prefix="range/")).deleted == 1497
+    assert await kv.count(prefix="range/") == 0
+
+
+async def test_atomic_delete_range_takes_one_revision(kv: AsyncClient) -> None:
+    await kv.put_many({f"range/{number:04}": "x" for number in range(2500)})
+    before = (await kv.put("other", "x")).revision
+    result = await kv.delete_range(prefix="range/", atomic=True)
+    assert (result.deleted, result.revision) == (2500, before + 1)
     assert await kv.count(prefix="range/") == 0
 
 

@@ -104,6 +104,8 @@ class Model:
                 attempt.expire(command, result)
             else:
                 attempt.operation(command, result)
+            for key in attempt.swept:
+                attempt.remove(key)
         except Refused as refused:
             return Result(error=Error(code=refused.code))
         if attempt.changed:
@@ -172,6 +174,21 @@ class Attempt:
         self.written: set[bytes] = set()
         self.in_transaction = False
         self.budget = Budget(model.range_keys_max, model.page_keys_max)
+        self.sweeps = model.level >= 6
+        self.swept: list[bytes] = []
+        """The keys of large deletes. They count as absent, but their events come last."""
+
+    def visible(self) -> State:
+        """Return the keys that the next operation sees."""
+        return {key: one for key, one in self.state.items() if key not in self.swept}
+
+    def sweep(self, keys: list[bytes]) -> None:
+        """Delete `keys` atomically. Tests never reach the limit, which is 100 times the budget."""
+        now, later = keys[: self.budget.keys], keys[self.budget.keys :]
+        self.budget.keys -= len(now)
+        self.swept += later
+        for key in now:
+            self.remove(key)
 
     def revision(self) -> int:
         """Return the revision that the group would have now."""
@@ -196,9 +213,10 @@ class Attempt:
         for key in sorted(self.state):
             if not contains(compare.key, compare.range_end, key):
                 continue
-            if self.budget.keys == 0:
-                raise Refused(ErrorCode.RANGE_TOO_LARGE)
-            self.budget.keys -= 1
+            if not self.sweeps:
+                if self.budget.keys == 0:
+                    raise Refused(ErrorCode.RANGE_TOO_LARGE)
+                self.budget.keys -= 1
             found = True
             if not compare_one(compare, self.state[key]):
                 return False
@@ -297,7 +315,7 @@ class Attempt:
         result.put.revision = self.revision()
 
     def delete(self, delete: Delete, result: Result) -> None:
-        old = self.state.get(delete.key)
+        old = self.visible().get(delete.key)
         if old is not None:
             self.remove(delete.key)
             if delete.previous:
@@ -311,10 +329,16 @@ class Attempt:
 
         If the whole range does not fit, an atomic delete raises Refused.
         """
+        keys = [
+            one for one in sorted(self.visible()) if contains(delete.key, delete.range_end, one)
+        ]
+        if self.sweeps and delete.atomic and delete.range_end and not delete.previous:
+            self.sweep(keys)
+            result.delete_range.deleted = len(keys)
+            result.delete_range.revision = self.revision()
+            return
         doomed: list[bytes] = []
-        for key in sorted(self.state):
-            if not contains(delete.key, delete.range_end, key):
-                continue
+        for key in keys:
             if len(doomed) == self.budget.keys or (delete.previous and not self.budget.take()):
                 if delete.atomic:
                     raise Refused(ErrorCode.RANGE_TOO_LARGE)
@@ -405,22 +429,21 @@ class Attempt:
             raise Refused(ErrorCode.LEASE_NOT_FOUND)
         if self.in_transaction and len(keys_of(revoke.lease, self.state)) > self.budget.keys:
             raise Refused(ErrorCode.RANGE_TOO_LARGE)
+        keys = len(keys_of(revoke.lease, self.state))
         result.lease_revoke.deleted = self.end(revoke.lease)
-        result.lease_revoke.ending = revoke.lease in self.leases
+        result.lease_revoke.ending = result.lease_revoke.deleted < keys
         result.lease_revoke.revision = self.revision()
 
     def end(self, identity: int) -> int:
         """Mark a lease as ending, delete its keys, and return how many were deleted.
 
-        Keys are deleted in ascending order, up to the command's limit on keys.
+        Keys are deleted in ascending order. Below level 6, the command's limit on keys applies.
         """
-        doomed = keys_of(identity, self.state)[: self.budget.keys]
-        self.budget.keys -= len(doomed)
+        doomed = keys_of(identity, self.state)[: None if self.sweeps else self.budget.keys]
         lease = self.leases[identity]
         deadline = min(lease.deadline, self.model.stamp)
         self.leases[identity] = replace(lease, deadline=deadline, ending=True)
-        for key in doomed:
-            self.remove(key)
+        self.sweep(doomed)
         self.forget_leases()
         return len(doomed)
 
@@ -451,7 +474,7 @@ class Attempt:
             if query.revision < model.compacted:
                 raise Refused(ErrorCode.COMPACTED)
         result.range.revision = self.revision()
-        state = model.states[query.revision] if query.revision else self.state
+        state = model.states[query.revision] if query.revision else self.visible()
         page(query, state, result, self.budget)
         if model.level >= 5 and result.range.next_key and not (query.range_end or query.count_only):
             raise Refused(ErrorCode.LIMIT_EXCEEDED)

@@ -436,6 +436,13 @@ def slow_watchers(options: Options) -> Options:
     )
 
 
+def large_deletes(options: Options) -> Options:
+    """Delete ranges and leases in many steps, one per turn, while nodes crash and restart."""
+    many = many_watches(options)
+    config = replace(many.config, range_keys_max=1, apply_commands_max=1, initial_level=0)
+    return replace(many, config=config, ranges=True, keys=12, leases=0.3, reads=0.4, watchers=2)
+
+
 def old_disks(options: Options) -> Options:
     """Restore old disk copies, in place of the current disks or on additional machines."""
     return replace(
@@ -607,6 +614,7 @@ PROFILES = (
     catalog_without_quorum,
     many_watches,
     slow_watchers,
+    large_deletes,
     old_disks,
     write_quorum_of_two,
     regional_network,

@@ -217,7 +217,8 @@ class KeyValue:
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
             previous: Include the deleted items in the result.
-            atomic: Delete the whole range in a single step, or fail.
+            atomic: Delete the whole range in one revision, or fail. The limit is 100,000 keys, or
+                1,000 with `previous`.
             everything: Confirm that all keys should be deleted. Without it, arguments that select
                 all keys, such as `prefix=""` or no bounds at all, cause a warning.
             timeout: The deadline for each step, in seconds.
@@ -226,7 +227,7 @@ class KeyValue:
             A result with the `deleted` count and a `revision` (0 if the range spans partitions).
 
         Raises:
-            RangeTooLarge: `atomic` is set and the range has too many keys for one step.
+            RangeTooLarge: `atomic` is set and the range has too many keys.
             SeveralPartitions: `atomic` is set and the range spans partitions.
             UnknownOutcome: A partition was unavailable, and other steps succeeded.
 

@@ -166,10 +166,10 @@ class BackupService:
                     message=f"this node holds no data of group {parsed.group} to back up; ask "
                     "another node",
                 )
-            if view.saved.revision >= parsed.revision_min:
+            if view.saved.revision >= parsed.revision_min and not view.is_sweeping:
                 return header, view
             view.close()
-            if loop.time() >= deadline:
+            if loop.time() >= deadline and not view.is_sweeping:
                 return Error(
                     code=UNAVAILABLE,
                     message=f"this node is at revision {view.saved.revision} and has not reached "

@@ -103,6 +103,11 @@ class Keyspace:
         if item.lease:
             target.lease = item.lease
 
+    @property
+    def level(self) -> int:
+        """The cluster's feature level, as far as this node knows."""
+        return self._manager.directory.level
+
     @contextlib.contextmanager
     def hold_history(self) -> Iterator[None]:
         """Keep this node's replica from deleting the revisions that are compacted during a ``with``

@@ -1,6 +1,8 @@
 """Implements etcd's ``KV`` service: range reads, puts, deletes, txns and compaction."""
 
-from kvorum import Compacted, KvorumError, UnknownOutcome
+import contextlib
+
+from kvorum import Compacted, KvorumError, LimitExceeded, RangeTooLarge, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.clients.reclaim_service import ReclaimService
@@ -16,7 +18,9 @@ from kvorum_server.etcd.writes import (
     fill_put_response,
     fill_txn,
     operations_of,
+    without_previous,
 )
+from kvorum_server.kv.sweep import SWEEP_LEVEL
 from kvorum_server.transport.status import Status
 
 
@@ -50,9 +54,14 @@ class KvService:
     async def delete_range(
         self, context: Context, request: etcd.DeleteRangeRequest
     ) -> etcd.DeleteRangeResponse:
-        """Delete a key range of any size. A large range is deleted in several steps, each with its
-        own revision.
-        """
+        """Delete a key range in one revision, or in several if it is too large for that."""
+        if request.range_end and context.keyspace.level >= SWEEP_LEVEL:
+            txn = etcd.TxnRequest(success=[etcd.RequestOp(request_delete_range=request)])
+            with contextlib.suppress(RangeTooLarge):
+                outer = await self.txn(context, txn)
+                deleted = outer.responses[0].response_delete_range
+                deleted.header.CopyFrom(outer.header)
+                return deleted
         key, end = context.keyspace.stored_range(request.key, request.range_end)
         response, size_bytes = etcd.DeleteRangeResponse(), 0
         while key:
@@ -106,15 +115,37 @@ class KvService:
         batch: wire.CommandBatch,
         is_read_only: bool,
     ) -> etcd.TxnResponse:
-        if is_read_only:
-            result = await _run_read_only(context, batch)
+        keyspace = context.keyspace
+        try:
+            if is_read_only:
+                result = await _run_read_only(context, batch)
+            else:
+                result = (await context.command(batch)).txn
+        except (RangeTooLarge, LimitExceeded):
+            # The previous values may not have fit into the result. The history has them too.
+            plain = without_previous(request)
+            if plain == request:
+                raise
         else:
+            conversion = TxnConversion(request, result, keyspace)
+            del result  # its truncated pages would stay in memory while the call waits
+            return await self._complete(context, conversion, is_read_only)
+        batch = wire.CommandBatch()
+        fill_txn(batch.submissions.add().txn, plain, keyspace)
+        with keyspace.hold_history():
             result = (await context.command(batch)).txn
-        conversion = TxnConversion(request, result, context.keyspace)
-        del result  # its truncated pages would stay in memory while the call waits
+            conversion = TxnConversion(request, result, keyspace, lacks_previous=True)
+            del result
+            return await self._complete(context, conversion, is_read_only)
+
+    async def _complete(
+        self, context: Context, conversion: TxnConversion, is_read_only: bool
+    ) -> etcd.TxnResponse:
+        """Read what the result of a txn lacks from the history, and return the response."""
         try:
             if conversion.missing:
                 await self._reader.fill_from_history(context, conversion.missing)
+                conversion.fill_previous()
         except KvorumError as error:
             if is_read_only:
                 raise

@@ -136,6 +136,18 @@ def operations_of(request: etcd.TxnRequest) -> list[etcd.RequestOp]:
     return found
 
 
+def without_previous(request: etcd.TxnRequest) -> etcd.TxnRequest:
+    """Return a copy of `request` in which no operation asks for previous values."""
+    plain = etcd.TxnRequest()
+    plain.CopyFrom(request)
+    for operation in operations_of(plain):
+        if operation.request_put.prev_kv:
+            operation.request_put.prev_kv = False
+        elif operation.request_delete_range.prev_kv:
+            operation.request_delete_range.prev_kv = False
+    return plain
+
+
 # --- Results ---
 
 
@@ -178,13 +190,21 @@ class MissingRead(NamedTuple):
 class TxnConversion:
     """Converts kvorum's txn `result` to etcd's ``TxnResponse``, which is stored in ``response``.
     ``missing`` lists the range reads that the caller must still perform: reads of past revisions,
-    and reads that exceeded the size of one page.
+    and reads that exceeded the size of one page. With `lacks_previous`, they include the previous
+    values, and the caller must then call :meth:`fill_previous`.
     """
 
     def __init__(
-        self, request: etcd.TxnRequest, result: wire.TxnResult, keyspace: Keyspace
+        self,
+        request: etcd.TxnRequest,
+        result: wire.TxnResult,
+        keyspace: Keyspace,
+        *,
+        lacks_previous: bool = False,
     ) -> None:
         self._keyspace = keyspace
+        self._lacks_previous = lacks_previous
+        self._previous: list[tuple[etcd.RangeResponse, etcd.ResponseOp]] = []
         self._written: list[Span] = []
         """The key ranges written by the txn's earlier operations."""
         self._reads: list[tuple[Selection, Span, list[Span]]] = []
@@ -214,7 +234,8 @@ class TxnConversion:
             if kind == "request_put":
                 target.response_put.header.revision = one.put.revision
                 fill_put_response(target.response_put, one.put, keyspace)
-                self._written.append(Span(keyspace.prefix + operation.request_put.key, b""))
+                put = operation.request_put
+                self._add_write(Span(keyspace.prefix + put.key, b""), put.prev_kv, target)
             elif kind == "request_range":
                 self._convert_range(operation.request_range, one.range, target.response_range)
             elif kind == "request_delete_range":
@@ -223,9 +244,25 @@ class TxnConversion:
                 if one.delete_range.deleted:
                     delete = operation.request_delete_range
                     start, end = keyspace.stored_range(delete.key, delete.range_end)
-                    self._written.append(Span(start, end))
+                    self._add_write(Span(start, end), delete.prev_kv, target)
             else:
                 self._convert(operation.request_txn, one.txn, target.response_txn)
+
+    def _add_write(self, span: Span, wants_previous: bool, target: etcd.ResponseOp) -> None:
+        if wants_previous and self._lacks_previous:
+            found = etcd.RangeResponse()
+            selection = Selection(etcd.RangeRequest(), found, self._keyspace)
+            self._reads.append((selection, span, self._written[:]))
+            self._previous.append((found, target))
+        self._written.append(span)
+
+    def fill_previous(self) -> None:
+        """Move the previous values that were read from the history into the response."""
+        for found, target in self._previous:
+            if target.HasField("response_delete_range"):
+                target.response_delete_range.prev_kvs.extend(found.kvs)
+            elif found.kvs:
+                target.response_put.prev_kv.CopyFrom(found.kvs[0])
 
     def _convert_range(
         self, request: etcd.RangeRequest, result: wire.RangeResult, response: etcd.RangeResponse

@@ -5,6 +5,7 @@ the log, so they are the same on every replica and across restarts. A watch can 
 any replica.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterator
 
 from kvorum_server.kv.history import History
@@ -29,6 +30,8 @@ Change = tuple[Position, bytes, bytes, int]
 * the revision of the key's previous value, or 0 if the key did not exist.
 """
 
+MARK_EVENTS = 1024
+
 
 class Changes:
     """Reads the watch events of one Raft group in order. The newest events come from memory, and
@@ -43,6 +46,7 @@ class Changes:
         "_event_end",
         "_event_prefix",
         "_history",
+        "_marks",
         "_recent_from",
         "_versions",
         "oldest_revision",
@@ -58,6 +62,8 @@ class Changes:
         self._event_prefix = table_prefix(versions.space, Table.EVENT)
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
+        self._marks: list[tuple[Position, bytes]] = []
+        """The first position and the key of some event rows of the last large revision read."""
         self.oldest_revision = versions.compacted_revision + 1
         """The first revision after the last compaction, as of the last call of :meth:`listen`.
 
@@ -98,9 +104,7 @@ class Changes:
         self.oldest_revision = self._versions.compacted_revision + 1
 
     def ignore(self) -> None:
-        """Stop buffering recent watch events in memory. Called when the group's last watch has
-        ended.
-        """
+        """Stop buffering recent watch events in memory, until the next :meth:`listen`."""
         self._versions.recent, self._versions.replaced = None, {}
 
     def since(self, position: Position) -> Iterator[Change]:
@@ -108,15 +112,30 @@ class Changes:
         within that revision), and must not precede :meth:`oldest_stored_revision`.
         """
         assert position[0] >= self.oldest_revision - 1, "the position is compacted"
+        start = self._event_prefix + EVENT_KEY.pack(position[0], 0)
         last_revision = number = 0
-        for superseded, key, version in self._read(position):
-            revision = mod_revision(version)
-            if revision != last_revision:
-                last_revision, number = revision, 0
-            else:
-                number += 1
-            if (revision, number) >= position:
-                yield (revision, number), key, version, abs(superseded)
+        at = bisect_right(self._marks, (position, self._event_end))
+        if at and self._marks[0][0][0] == position[0]:
+            (last_revision, number), start = self._marks[at - 1]
+            number -= 1
+        for row_key, row_events in self._read(position, start):
+            for superseded, key, version in row_events:
+                revision = mod_revision(version)
+                if revision != last_revision:
+                    last_revision, number = revision, 0
+                else:
+                    number += 1
+                if row_key and number >= MARK_EVENTS:
+                    self._mark((revision, number), row_key)
+                row_key = b""
+                if (revision, number) >= position:
+                    yield (revision, number), key, version, abs(superseded)
+
+    def _mark(self, position: Position, row_key: bytes) -> None:
+        if self._marks and self._marks[0][0][0] != position[0]:
+            self._marks = []
+        if not self._marks or self._marks[-1][0] < position:
+            self._marks.append((position, row_key))
 
     def is_buffered(self, position: Position) -> bool:
         """Return whether the events from `position` on are in memory."""
@@ -126,16 +145,23 @@ class Changes:
         """Return a new time slice for reading events."""
         return TimeSlice(self._engine.clock)
 
-    def _read(self, position: Position) -> Iterator[tuple[int, bytes, bytes]]:
+    def _read(
+        self, position: Position, start: bytes
+    ) -> Iterator[tuple[bytes, list[tuple[int, bytes, bytes]]]]:
+        """Yield the key and the events of each event row. The key of a buffered row is empty."""
         recent = self._versions.recent
         if recent is not None and position == self._recent_from:
             for parts in recent:
-                for at in range(0, len(parts), 3):
-                    yield REVISION.unpack_from(parts[at])[0], parts[at + 1], parts[at + 2]
+                yield (
+                    b"",
+                    [
+                        (REVISION.unpack_from(parts[at])[0], parts[at + 1], parts[at + 2])
+                        for at in range(0, len(parts), 3)
+                    ],
+                )
             return
-        start = self._event_prefix + EVENT_KEY.pack(position[0], 0)
-        for _, row in self._engine.scan(start, self._event_end):
-            yield from events(row)
+        for row_key, row in self._engine.scan(start, self._event_end):
+            yield row_key, events(row)
 
     def complete(self, key: bytes, version: bytes) -> bytes:
         """Return the `version` of an event with its value, which may be stored apart."""

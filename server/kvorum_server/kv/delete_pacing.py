@@ -7,8 +7,18 @@ the history and waits for the cleanup. The copies are normally deleted before th
 Pacing only decides which commands enter the log. It does not change how an entry is applied.
 """
 
-from kvorum_proto.command_pb2 import BUSY, Error, Submission
-from kvorum_server.config import MIB
+from collections.abc import Iterator
+from itertools import islice
+
+from kvorum_proto.command_pb2 import (
+    BUSY,
+    RANGE_TOO_LARGE,
+    DeleteRange,
+    Error,
+    Operation,
+    Submission,
+)
+from kvorum_server.config import MIB, Config
 from kvorum_server.kv.compaction import Cleaner
 from kvorum_server.kv.mvcc import Versions
 
@@ -23,11 +33,27 @@ PAUSED = Error(
     retry_after_ms=20,
 )
 
+TOO_LARGE = Error(
+    code=RANGE_TOO_LARGE,
+    message="the disk is too full to delete more than range_keys_max keys atomically; delete the "
+    "range in parts",
+)
+
+
+def atomic_ranges(command: Submission | Operation) -> Iterator[DeleteRange]:
+    """Yield the atomic deletions of key ranges in `command`, from both branches of a txn."""
+    if command.HasField("txn"):
+        for operation in command.txn.success[:] + command.txn.failure[:]:
+            yield from atomic_ranges(operation)
+    elif command.delete_range.atomic and command.delete_range.range_end:
+        yield command.delete_range
+
 
 class DeletePacing:
     """Tracks the current step of one replica. Followers use it only to time their checkpoints."""
 
-    def __init__(self, versions: Versions, cleaner: Cleaner) -> None:
+    def __init__(self, versions: Versions, cleaner: Cleaner, config: Config) -> None:
+        self._keys_max = config.range_keys_max
         self._versions = versions
         self._cleaner = cleaner
         self._step_bytes = 0
@@ -52,11 +78,18 @@ class DeletePacing:
         return self.revision > 0 or self._is_step_over()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return BUSY if `submission` must wait for the next step."""
-        if self._step_bytes and self.is_paused:
-            deletes = submission.WhichOneof("command") in DELETING_COMMANDS
-            if deletes or submission.decide.part.writes:
-                return PAUSED
+        """Return an error if `submission` must wait for the next step, or cannot be one."""
+        if not self._step_bytes:
+            return None
+        deletes = submission.WhichOneof("command") in DELETING_COMMANDS
+        if self.is_paused and (deletes or submission.decide.part.writes):
+            return PAUSED
+        keys_left = self._keys_max
+        for delete in atomic_ranges(submission):
+            keys = self._versions.scan(delete.key, delete.range_end, values=False)
+            keys_left -= sum(1 for _ in islice(keys, keys_left + 1))
+            if keys_left < 0:
+                return TOO_LARGE
         return None
 
     def _is_step_over(self) -> bool:

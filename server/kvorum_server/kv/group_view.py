@@ -28,6 +28,7 @@ from kvorum_server.storage.engine import EngineSnapshot
 from kvorum_server.storage.rows import (
     FORMAT_3_LEVEL,
     PREFIX_BYTES,
+    SWEEP,
     MetaRow,
     Table,
     escape,
@@ -70,7 +71,7 @@ class GroupView:
     Raises NewerFormat or DamagedRows if the rows cannot be read.
     """
 
-    __slots__ = ("_snapshot", "_space", "clock", "saved")
+    __slots__ = ("_snapshot", "_space", "clock", "is_sweeping", "saved")
 
     def __init__(self, group: GroupId, space: int, snapshot: EngineSnapshot) -> None:
         row = snapshot.get(MetaRow.key(space))
@@ -78,6 +79,8 @@ class GroupView:
         self._snapshot = snapshot
         self._space = space
         self.clock = snapshot.clock
+        self.is_sweeping = snapshot.get(table_prefix(space, Table.META) + SWEEP) is not None
+        """Whether a large delete is half done, so that the view must not be used."""
         self.saved = BackupGroup(
             group=group,
             revision=meta.revision,

@@ -50,7 +50,6 @@ from kvorum_server.kv.lease import (
 from kvorum_server.kv.locks import LockTable, locked, yielded
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.operations import (
-    DELETE_STEP_BYTES,
     DELETE_STEP_LEVEL,
     Operations,
     check_revision,
@@ -62,6 +61,7 @@ from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.session import EXPIRED, SessionTable
+from kvorum_server.kv.sweep import DELETE_STEP_BYTES, SWEEP_LEVEL, Sweep, sweep_keys_max
 from kvorum_server.kv.transaction import Transactions
 from kvorum_server.kv.txn import TxnExecution
 from kvorum_server.state_machine import (
@@ -113,6 +113,8 @@ class KvMachine:
         "_sessions",
         "_space",
         "_stamp",
+        "_sweep",
+        "_sweep_keys_max",
         "_term",
         "_transactions",
         "_versions",
@@ -121,6 +123,7 @@ class KvMachine:
         "effort",
         "hash_due",
         "pacing",
+        "unfinished",
     )
 
     def __init__(
@@ -163,7 +166,10 @@ class KvMachine:
         self.changes = Changes(self._versions, history, engine)
         locks = LockTable()
         self._locked = locks.held
-        self._operations = Operations(self._versions, self._leases, history, overlay, locks)
+        self._sweep = sweep = Sweep(self._versions, self._leases, locks, overlay, config)
+        self._sweep_keys_max = sweep_keys_max(config)
+        self.unfinished: Sequence[Submission] = sweep.pending
+        self._operations = Operations(self._versions, self._leases, history, overlay, locks, sweep)
         self._transactions = transactions = Transactions(
             group, space, overlay, self._versions, self._operations, self._leases, locks, config
         )
@@ -181,7 +187,7 @@ class KvMachine:
         self._admission = Admission(config, tokens)
         self._sessions = SessionTable(space, overlay, config)
         self._request_ids = RequestIds(space, overlay, config)
-        self.pacing = DeletePacing(self._versions, self.cleaner)
+        self.pacing = DeletePacing(self._versions, self.cleaner, config)
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._limits = NO_LIMITS
@@ -268,6 +274,8 @@ class KvMachine:
         """
         assert entry.index == self._index + 1, "entries must be applied in order, exactly once"
         assert entry.stamp >= self._stamp, "log time must not decrease"
+        while self.unfinished:
+            self.continue_entry()
         results: list[bytes] = []
         self.hash_due = False
         if entry.kind is EntryKind.COMMANDS:
@@ -284,6 +292,13 @@ class KvMachine:
         self._overlay.put(self._meta_key, self._meta().encode())
         self._retention.note(entry.stamp, self._versions.revision)
         return results
+
+    def continue_entry(self) -> None:
+        """Run the next step of ``unfinished``."""
+        self.changes.ignore()
+        self.effort += self._versions.extend_entry(self._sweep.step)
+        self._leases.finish_entry()
+        self._sweep.store()
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
         """Run the client commands `submissions` of the log entry `entry`, and return their encoded
@@ -333,6 +348,12 @@ class KvMachine:
                         result = self._execute(arm, submission)
                         session.keep(sequence, result)
             results.append(result)
+            # The leader normally gives a large delete an entry of its own.
+            while self.unfinished and (position + 1 < len(submissions) or self.hash_due):
+                self._sweep.step()
+        if self.unfinished:
+            self._sweep.store()
+            self.changes.ignore()
         versions.finish_entry()
         leases.finish_entry()
         sessions.finish_entry()
@@ -356,6 +377,11 @@ class KvMachine:
         """
         if result.error.code == ErrorCode.RANGE_TOO_LARGE:
             result.error.message += f"; range_keys_max is {self._config.range_keys_max}"
+            if self._transactions.level >= SWEEP_LEVEL:
+                result.error.message += (
+                    f", and an atomic delete without previous values or a compare may cover "
+                    f"{self._sweep_keys_max} keys"
+                )
         return result
 
     def _execute(self, arm: str | None, submission: Submission) -> bytes:
@@ -374,6 +400,7 @@ class KvMachine:
                 raise yielded()
             result = handler(getattr(submission, arm))
         except Rejection as rejection:
+            self._sweep.pending.clear()
             self._range_was_rejected |= rejection.error.code == ErrorCode.RANGE_TOO_LARGE
             is_locked = rejection.error.code == ErrorCode.LOCKED
             result = rejection.stored_result(transactions.level)
@@ -419,11 +446,14 @@ class KvMachine:
         Result.
         """
         result = Result()
-        budget = Budget(self._config)
+        budget = self._budget(self._transactions.level)
         operation(command, result, budget)
         self.effort += budget.spent(self._config)
         self._versions.commit()
         return result.SerializeToString()
+
+    def _budget(self, level: int) -> Budget:
+        return Budget(self._config, self._sweep_keys_max if level >= SWEEP_LEVEL else 0)
 
     def _delete_range(self, delete: DeleteRange) -> bytes:
         is_limited = not delete.atomic and self._transactions.level >= DELETE_STEP_LEVEL
@@ -432,9 +462,9 @@ class KvMachine:
 
     def _txn(self, txn: Txn) -> bytes:
         result = Result()
-        budget = Budget(self._config)
+        level = self._transactions.level
+        budget = self._budget(level)
         try:
-            level = self._transactions.level
             TxnExecution(self._versions, self._operations, budget, level).run(txn, result)
         finally:
             self.effort += budget.spent(self._config)
@@ -515,7 +545,7 @@ class KvMachine:
         result, queue = Result(), self._transactions.queue
         is_retry = bool(query.asked_at) and query.consistency != Query.STALE
         footprint = footprint_of_write(Submission(txn=query.txn)) if is_retry else None
-        budget = Budget(self._config)
+        budget = self._budget(FEATURE_LEVEL)
         execution = TxnExecution(self._versions, self._operations, budget, FEATURE_LEVEL)
         try:
             execution.read(query.txn, result)
@@ -601,6 +631,8 @@ class KvMachine:
 
     def collect_garbage(self) -> bool:
         """Delete one batch of compacted key history from storage. Return False if none is left."""
+        if self.unfinished:
+            return True  # the watches wait, and may still need compacted events
         return self.cleaner.advance(
             self._versions.compacted_revision, self._config.compaction_slice_rows
         )

@@ -8,7 +8,7 @@ Reads of the current state never touch old versions, so they cost one lookup how
 overwritten.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range
 from kvorum_server.kv.cache import RowCache
@@ -39,6 +39,7 @@ from kvorum_server.kv.rows import (
     TOMBSTONE,
     VERSION,
     HistoryKind,
+    events_end,
     mod_revision,
 )
 from kvorum_server.kv.timeline import Timeline
@@ -90,6 +91,7 @@ class Versions:
         "_chunks",
         "_current_prefix",
         "_event_prefix",
+        "_first_chunk",
         "_history_prefix",
         "_leases",
         "_level",
@@ -134,6 +136,7 @@ class Versions:
         self._level = 0
         self._changed = False
         self._chunks: list[list[bytes]] = [[]]
+        self._first_chunk = 0
         self._offset = EVENT_ROW.size
         self._undo: list[tuple[bytes, bytes | None]] | None = None
         self._savepoint = (0, 0, 0, 0)
@@ -173,13 +176,32 @@ class Versions:
             return
         trailer = self.timeline.finish_entry(self.revision)
         head = EVENT_ROW.pack(self._stamp + HAS_TRAILER if trailer else self._stamp)
-        for chunk, parts in enumerate(self._chunks):
+        self._write_events(head, trailer)
+
+    def _write_events(self, head: bytes, trailer: bytes) -> None:
+        for chunk, parts in enumerate(self._chunks, self._first_chunk):
             key = self._event_prefix + EVENT_KEY.pack(self.revision, chunk)
             self._overlay.put(key, b"".join([head, *parts, trailer]))
         if self.recent is not None:
             self.recent += self._chunks
-        self._chunks = [[]]
+        self._chunks, self._first_chunk = [[]], 0
         self._offset = EVENT_ROW.size
+
+    def extend_entry(self, write: Callable[[], int]) -> int:
+        """Call `write`, append its events to those of the last entry, and return its result."""
+        start = self._event_prefix + EVENT_KEY.pack(self.revision, 0)
+        end = self._event_prefix + EVENT_KEY.pack(self.revision + 1, 0)
+        key, row = next(self._overlay.scan(start, end, reverse=True))
+        self._first_chunk = EVENT_KEY.unpack_from(key, PREFIX_BYTES)[1] + 1
+        result = write()
+        self._write_events(row[: EVENT_ROW.size], row[events_end(row) :])
+        return result
+
+    def reopen(self) -> None:
+        """Let the writes until the next ``commit`` join the last revision."""
+        assert not self._changed, "a command is in progress"
+        self.revision -= 1
+        self._changed = True
 
     def commit(self) -> int:
         """Finish the writes of the current command, and return the key-value store's revision. The
@@ -405,7 +427,7 @@ class Versions:
             parts = []
             self._chunks.append(parts)
             self._offset = EVENT_ROW.size
-        chunk, offset = len(self._chunks) - 1, self._offset
+        chunk, offset = self._first_chunk + len(self._chunks) - 1, self._offset
         if referenced_bytes:
             chunk, offset = REFERENCE_CHUNK, referenced_bytes
         head = VERSION.pack(create_revision, self.revision + 1, number, lease, chunk, offset)

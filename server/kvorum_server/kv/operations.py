@@ -20,15 +20,16 @@ from kvorum_proto.command_pb2 import (
     Range,
     Result,
 )
-from kvorum_server.config import MIB
-from kvorum_server.kv.history import History, current_rows
+from kvorum_server.kv.history import History
+from kvorum_server.kv.large_values import with_value
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
 from kvorum_server.kv.rejection import Rejection, duplicate_key
 from kvorum_server.kv.scan import Budget, Page
+from kvorum_server.kv.sweep import Sweep, too_large
 from kvorum_server.storage.engine import RowSource
-from kvorum_server.storage.rows import Table, escape, table_prefix
+from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_prefix, unescape
 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
@@ -38,23 +39,13 @@ DELETE_STEP_LEVEL = 5
 ``DELETE_STEP_BYTES`` bytes, and the client must request the rest.
 """
 
-DELETE_STEP_BYTES = 8 * MIB
-"""The total size of values, in bytes, after which one range deletion command stops deleting.
-
-The result names the first remaining key, so that the client can continue from there. The limit does
-not apply inside a txn or to an atomic deletion.
-
-The limit exists because deleting a key reads its value and may copy it into the history. Replicas
-must agree on the limit, so it cannot change.
-"""
-
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 
 class Operations:
     """Executes puts, deletes, reads and other operations on one Raft group's keys and leases."""
 
-    __slots__ = ("_history", "_leases", "_locks", "_overlay", "_versions")
+    __slots__ = ("_history", "_leases", "_locks", "_overlay", "_sweep", "_versions")
 
     def __init__(
         self,
@@ -63,7 +54,9 @@ class Operations:
         history: History,
         overlay: RowSource,
         locks: LockTable,
+        sweep: Sweep,
     ) -> None:
+        self._sweep = sweep
         self._locks = locks
         self._versions = versions
         self._leases = leases
@@ -127,6 +120,9 @@ class Operations:
         versions = self._versions
         if self._locks.held:
             self._locks.check_write(delete.key)
+        if self._sweep.pending and self._sweep.covers(delete.key):
+            result.delete.revision = versions.revision_so_far
+            return
         if delete.previous:
             present = versions.get(delete.key)
             if present is not None:
@@ -144,15 +140,22 @@ class Operations:
         `budget` limits the number of keys and the response size. `bytes_max` limits the total size
         of the deleted values; 0 means no limit.
 
-        If the request is atomic and the range exceeds `budget`, delete nothing and raise a
-        RANGE_TOO_LARGE error.
+        An atomic request may leave keys to the sweep. If its range exceeds `budget`, delete nothing
+        and raise a RANGE_TOO_LARGE error.
         """
         versions, response = self._versions, result.delete_range
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
+        if budget.sweep_keys_left and delete.atomic and delete.range_end and not delete.previous:
+            response.deleted = self._sweep.delete_range(delete, budget)
+            response.revision = versions.revision_so_far
+            return
         to_delete: list[tuple[bytes, bytes]] = []
         next_key, scanned_bytes = b"", 0
-        for key, version in versions.scan(delete.key, delete.range_end, values=delete.previous):
+        for row_key, version in self._sweep.rows(Range(key=delete.key, range_end=delete.range_end)):
+            key = unescape(row_key[PREFIX_BYTES:])
+            if delete.previous:
+                version = with_value(self._overlay, versions.space, row_key, version)
             if (
                 len(to_delete) == budget.keys_left
                 # The scan reads large values that were written below feature level 5.
@@ -164,11 +167,7 @@ class Operations:
             to_delete.append((key, version))
             scanned_bytes += len(version)
         if next_key and delete.atomic:
-            raise Rejection(
-                ErrorCode.RANGE_TOO_LARGE,
-                "the range is too large to be deleted atomically; delete it in parts",
-                legacy_message="the range is too large to be deleted in one step",
-            )
+            raise too_large()
         deleted, bytes_before = 0, versions.superseded_bytes
         for key, version in to_delete:
             if 0 < bytes_max <= versions.superseded_bytes - bytes_before:
@@ -241,8 +240,8 @@ class Operations:
                 legacy_message="the lease has too many keys to end in a transaction",
             )
         response = result.lease_revoke
-        response.deleted = self._end_lease(revoke.lease, budget, whole=whole)
-        response.ending = self._leases.find(revoke.lease) is not None
+        response.deleted = self._end_lease(revoke.lease, lease.keys, budget, whole=whole)
+        response.ending = response.deleted < lease.keys
         response.revision = self._versions.revision_so_far
 
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
@@ -261,17 +260,18 @@ class Operations:
             # together.
             if budget.keys_left < min(keys_max, lease.keys):
                 break
-            self._end_lease(identity, budget)
+            self._end_lease(identity, lease.keys, budget)
         result.done.SetInParent()
 
-    def _end_lease(self, identity: int, budget: Budget, *, whole: bool = False) -> int:
-        """Delete the keys attached to the lease with the id `identity`, and return how many were
-        deleted. At most ``budget.keys_left`` keys are deleted. The lease is deleted with its last
-        key.
+    def _end_lease(self, identity: int, count: int, budget: Budget, *, whole: bool = False) -> int:
+        """Delete as many of a lease's `count` keys as `budget` allows, and return how many. The
+        lease is deleted with its last key.
 
         Keys that a transaction has locked are skipped. If `whole` is true, a locked key instead
         causes a LOCKED error, and nothing is deleted.
         """
+        if budget.keys_left < count <= budget.sweep_keys_left:
+            return self._sweep.end_lease(identity, count, budget)
         keys = self._leases.keys(identity, budget.keys_left)
         if self._locks.held:
             free = list(filter(self._locks.may_write, keys))
@@ -322,7 +322,7 @@ class Operations:
             if version is not None:
                 page.take(table_prefix(versions.space, Table.CURRENT) + escape(query.key), version)
         else:
-            for row_key, row in current_rows(self._overlay, versions.space, query):
+            for row_key, row in self._sweep.rows(query):
                 if not page.take(row_key, row):
                     break
         page.finish()

@@ -25,6 +25,7 @@ from kvorum_server.kv.large_values import (
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.mvcc import NOT_CACHED
 from kvorum_server.kv.rows import LEASE_ID
+from kvorum_server.kv.sweep import key_weight, sweep_keys_max
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_prefix, table_range
 from kvorum_server.storage.time_slice import TimeSlice
@@ -47,13 +48,24 @@ Wanted = tuple[bytes, bool]
 class Scan:
     """The first `rows_max` rows of [start, end), of the current table or of a lease's keys."""
 
-    __slots__ = ("bytes_left", "end", "needs_values", "reverse", "rows", "rows_left", "start")
+    __slots__ = (
+        "bytes_left",
+        "end",
+        "needs_values",
+        "reverse",
+        "rows",
+        "rows_left",
+        "start",
+        "warm_left",
+    )
 
     def __init__(self, start: bytes, end: bytes, rows_max: int) -> None:
         self.start = start
         self.end = end
         self.rows_left = rows_max
         self.bytes_left = HELD_BYTES_MAX
+        self.warm_left = 0
+        """The weight of further rows to read, only so that the engine caches them."""
         self.needs_values = False
         self.reverse = False
         self.rows: Iterator[tuple[bytes, bytes]] | None = None
@@ -131,7 +143,8 @@ class Prefetcher:
             self._keys.append((step.increment.key, True))
         elif arm == "delete_range":
             delete = step.delete_range
-            self._add_range(delete.key, delete.range_end, delete.previous)
+            is_whole = delete.atomic and not delete.previous
+            self._add_range(delete.key, delete.range_end, delete.previous, is_whole)
         elif arm == "txn":
             self._add_txn(step.txn)
         elif arm == "lease_revoke":
@@ -139,7 +152,7 @@ class Prefetcher:
 
     def _add_txn(self, txn: Txn) -> None:
         for compare in txn.compares[:]:
-            self._add_range(compare.key, compare.range_end, compare.HasField("value"))
+            self._add_range(compare.key, compare.range_end, compare.HasField("value"), True)
         self._add_operations(txn.success[:])
         self._add_operations(txn.failure[:])
 
@@ -165,12 +178,16 @@ class Prefetcher:
                     scan.rows_left = min(scan.rows_left, query.limit)
                 scan.reverse = query.reverse
 
-    def _add_range(self, key: bytes, range_end: bytes, needs_values: bool) -> Scan | None:
+    def _add_range(
+        self, key: bytes, range_end: bytes, needs_values: bool, is_whole: bool = False
+    ) -> Scan | None:
         if not range_end:
             self._keys.append((key, needs_values))
             return None
         start, end = table_range(self.space, Table.CURRENT, key, range_end)
         scan = Scan(start, end, self._config.range_keys_max)
+        if is_whole:
+            scan.warm_left = sweep_keys_max(self._config)
         if needs_values:
             scan.needs_values, scan.bytes_left = True, self._config.scan_page_bytes_max
         if start < end:
@@ -249,13 +266,15 @@ class Prefetch:
                 return False
             scan.rows = self._source.overlay.scan(scan.start, scan.end, reverse=scan.reverse)
         for row_key, row in scan.rows:
-            if row_key.startswith(prefix):
+            if scan.rows_left <= 0 or scan.bytes_left <= 0:
+                scan.warm_left -= key_weight(row)
+            elif row_key.startswith(prefix):
                 self._keep(row_key, row, scan.needs_values)
                 scan.bytes_left -= _size_of(row) if scan.needs_values else len(row)
             else:
                 self.add(prefix + row_key[PREFIX_BYTES + LEASE_ID.size :], False)
             scan.rows_left -= 1
-            if scan.rows_left <= 0 or scan.bytes_left <= 0:
+            if (scan.rows_left <= 0 or scan.bytes_left <= 0) and scan.warm_left <= 0:
                 break
             if time_slice.is_over():
                 return False

@@ -69,10 +69,12 @@ class Budget:
     it may return. All operations of a Txn command share one budget.
     """
 
-    __slots__ = ("_spent", "bytes_left", "items_left", "keys_left")
+    __slots__ = ("_spent", "bytes_left", "items_left", "keys_left", "sweep_keys_left")
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, sweep_keys: int = 0) -> None:
         self.keys_left = config.range_keys_max
+        self.sweep_keys_left = sweep_keys
+        """How many keys the command may delete atomically in several steps (see ``sweep``)."""
         self.items_left = config.scan_page_keys_max
         self.bytes_left = config.scan_page_bytes_max
         self._spent = False

@@ -15,6 +15,7 @@ from kvorum_server.kv.operations import Operations
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import SUMMARY
 from kvorum_server.kv.scan import Budget
+from kvorum_server.kv.sweep import key_weight
 
 COMPLETE_GETS_LEVEL = 5
 """The cluster feature level (the version of the replicated behavior) from which a txn is rejected
@@ -53,19 +54,29 @@ class TxnExecution:
 
     All compares and operations share these limits:
 
-    * ``range_keys_max`` limits the keys that are compared or deleted.
+    * ``range_keys_max`` limits the keys that are compared or deleted. From feature level 6,
+      compares and atomic range deletions each have the higher limit of a sweep.
     * ``scan_page_keys_max`` and ``scan_page_bytes_max`` limit the returned items.
 
     A range read that reaches a limit returns a partial result and a key to continue from. If an
     operation exceeds a limit and cannot return a partial result, the whole txn is rejected.
     """
 
-    __slots__ = ("_budget", "_has_unnamed_keys", "_level", "_operations", "_versions")
+    __slots__ = (
+        "_budget",
+        "_compared",
+        "_compared_weight",
+        "_has_unnamed_keys",
+        "_level",
+        "_operations",
+        "_versions",
+    )
 
     def __init__(
         self, versions: Versions, operations: Operations, budget: Budget, level: int
     ) -> None:
         self._level = level
+        self._compared = self._compared_weight = 0
         self._has_unnamed_keys = False
         self._versions = versions
         self._operations = operations
@@ -76,6 +87,8 @@ class TxnExecution:
         operation fails, undo all changes and raise Rejection.
         """
         path = self._choose(txn)
+        if not self._budget.sweep_keys_left:
+            self._budget.keys_left -= self._compared
         self._versions.begin_transaction()
         try:
             self._run(txn, path, result)
@@ -170,7 +183,8 @@ class TxnExecution:
         return Path(succeeded, nested)
 
     def _holds(self, compare: Compare) -> bool:
-        if compare.WhichOneof("target") is None or compare.relation not in _INTEGER_RELATIONS:
+        target = compare.WhichOneof("target")
+        if target is None or compare.relation not in _INTEGER_RELATIONS:
             raise Rejection(
                 ErrorCode.MALFORMED,
                 "a compare in the txn has no target (such as value or version), or has an unknown "
@@ -178,41 +192,40 @@ class TxnExecution:
                 legacy_message="a compare has no target or an unknown relation",
             )
         self._operations.check_compare(compare)
-        values = compare.WhichOneof("target") == "value"
+        values = target == "value"
         if not compare.range_end:
-            key = compare.key
-            return _compare(
-                compare, self._versions.get(key) if values else self._versions.head(key)
+            version = (
+                self._versions.get(compare.key) if values else self._versions.head(compare.key)
             )
-        empty = True
-        for _, version in self._versions.scan(compare.key, compare.range_end, values=values):
-            if self._budget.keys_left == 0:
+            return _compare(compare, target, version)
+        empty, budget = True, self._budget
+        for _, found in self._versions.scan(compare.key, compare.range_end, values=values):
+            self._compared += 1
+            self._compared_weight += key_weight(found)
+            if self._compared > budget.keys_left and self._compared_weight > budget.sweep_keys_left:
                 raise Rejection(
                     ErrorCode.RANGE_TOO_LARGE,
                     "the ranges in the txn's conditions contain too many keys; use smaller ranges",
                     legacy_message="the transaction compares too many keys",
                 )
-            self._budget.keys_left -= 1
             empty = False
-            if not _compare(compare, version):
+            if not _compare(compare, target, found):
                 return False
-        return _compare(compare, None) if empty else True
+        return _compare(compare, target, None) if empty else True
 
 
 def _branch(txn: Txn, succeeded: bool) -> Sequence[Operation]:
     return txn.success if succeeded else txn.failure
 
 
-def _compare(compare: Compare, version: bytes | None) -> bool:
+def _compare(compare: Compare, target: str, version: bytes | None) -> bool:
     """Return whether `compare` holds for `version`, the stored version of a key. For an absent key,
     the numeric fields count as zero and there is no value.
     """
-    target = compare.WhichOneof("target")
     if target == "value":
         if version is None:
             return False
         return _VALUE_RELATIONS[compare.relation](value_of(version), compare.value)
-    assert target is not None, "the compare has no target"
     present: int = 0
     if version is not None:
         present = SUMMARY.unpack_from(version)[_HEADER_FIELDS[target]]

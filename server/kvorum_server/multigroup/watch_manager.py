@@ -295,10 +295,10 @@ class WatchManager:
             changes = self._changes(group)
             if changes is None or self._is_isolated(group, now):
                 self._end(group, outbox)
-            elif watches.members:
-                self._advance(group, watches, changes, outbox)
-            else:
+            elif not watches.members:
                 changes.ignore()
+            elif not self._replicas[group].machine.unfinished:
+                self._advance(group, watches, changes, outbox)
             if not watches.members:
                 del self._groups[group]
                 self._fresh_at.pop(group, None)
@@ -316,7 +316,9 @@ class WatchManager:
     def has_work(self) -> bool:
         """Whether any watch has events that have not been delivered yet."""
         return any(
-            (changes := self._changes(group)) is not None and watches.has_work(changes)
+            (changes := self._changes(group)) is not None
+            and watches.has_work(changes)
+            and not self._replicas[group].machine.unfinished
             for group, watches in self._groups.items()
         )
 

@@ -147,6 +147,7 @@ class CatalogMachine:
             if bootstrap.HasField("users"):
                 self._write_users(AccountTable(), AccountTable.from_backup(bootstrap.users))
         self.effort = 0
+        self.unfinished: Sequence[Submission] = ()
         self.hash_due = False
         """Whether the last applied log entry starts a consistency check, in which all replicas hash
         their data and compare the results.
@@ -605,6 +606,9 @@ class CatalogMachine:
 
     def prefetch(self, requests: Sequence[Submission | Query]) -> None:
         """Return None, because the catalog is in memory."""
+
+    def continue_entry(self) -> None:
+        """Do nothing, because the catalog applies each entry in one step."""
 
     def collect_garbage(self) -> bool:
         """Return False, because the catalog (the metadata group) keeps no old versions to

@@ -22,6 +22,7 @@ from kvorum_proto.command_pb2 import (
     MALFORMED,
     UNAVAILABLE,
     CommandBatch,
+    DeleteRange,
     Error,
     ErrorCode,
     Result,
@@ -377,6 +378,8 @@ class Batcher:
         self._commands_max = config.entry_commands_max
         self._bytes_max = config.entry_bytes_max
         self._range_weight = config.range_keys_max
+        # A command that may start a sweep needs an entry of its own.
+        self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
         self._lease_keys = lease_keys
         self.batches: list[Batch] = []
 
@@ -428,13 +431,21 @@ class Batcher:
             case "txn":
                 return self._weight_of_txn(submission.txn)
             case "lease_revoke":
-                return 1 + self._lease_keys(submission.lease_revoke.lease)
-            case "delete_range" | "lease_expire":
-                return self._range_weight
+                keys = self._lease_keys(submission.lease_revoke.lease)
+                return 1 + keys if keys <= self._range_weight else self._sweep_weight
+            case "delete_range":
+                return self._weight_of_delete(submission.delete_range)
+            case "lease_expire":
+                return self._sweep_weight
             case "lease_keep_alive":
                 return max(1, len(submission.lease_keep_alive.leases))
             case _:
                 return 1
+
+    def _weight_of_delete(self, delete: DeleteRange) -> int:
+        if not delete.range_end:
+            return 1
+        return self._sweep_weight if delete.atomic else self._range_weight
 
     def _weight_of_txn(self, txn: Txn) -> int:
         """Estimate the maximum number of keys that `txn` touches, counting both branches."""
@@ -454,6 +465,8 @@ class Batcher:
                         touched += (not query.count_only and query.limit) or self._range_weight
                     case "delete_range" if operation.delete_range.range_end:
                         touched += self._range_weight
+                        if operation.delete_range.atomic:
+                            weight += self._sweep_weight
         # `range_keys_max` limits the total for all ranges of a transaction, not each range.
         return weight + min(touched, self._range_weight)
 

@@ -275,6 +275,8 @@ class ReadQueue:
         immediately. A long scan reads ``scan_slice_rows`` rows per call.
         """
         replica = self._replica
+        if replica.machine.unfinished:
+            return
         applied = replica.applied[0]
         ready: list[Waiting] = []
         while self._allowed and self._allowed[0][0] <= applied:
@@ -298,6 +300,8 @@ class ReadQueue:
     @property
     def has_work(self) -> bool:
         """Whether any query is ready to run."""
+        if self._replica.machine.unfinished:
+            return False
         return (self._points.is_ready and not self._points_ahead.is_waiting()) or (
             self._ranges.is_ready and not self._ranges_ahead.is_waiting()
         )

@@ -155,7 +155,7 @@ class Replica(ReplicaBase):
         self.requests.tick(outbox)
         self.requests.reads.retry_blocked()
         self.state_check.tick(peers, outbox)
-        is_idle = not (self._committed or self.consensus.rebuilding or self.has_work)
+        is_idle = not (self.has_backlog or self.consensus.rebuilding or self.has_work)
         return is_due or not is_idle or self.is_replaying or self.transfers.in_progress
 
     # --- Messages ---
@@ -311,13 +311,17 @@ class Replica(ReplicaBase):
         """
         self._turns_waited = 0
         budget = outbox.budget
-        while self._committed and budget.commands > 0 and not self.state_check.pauses_applying:
+        while self.has_backlog and budget.commands > 0 and not self.state_check.pauses_applying:
             if budget.apply_time.is_over() or not self._prefetch_next(outbox):
                 break
             effort, prefetch = self.machine.effort, self._prefetch
             if prefetch is not None:
                 prefetch.attach()
-            commands = self._apply_entry(self._committed.popleft(), outbox)
+            if self.machine.unfinished:
+                self.machine.continue_entry()
+                commands = 0
+            else:
+                commands = self._apply_entry(self._committed.popleft(), outbox)
             if prefetch is not None:
                 prefetch.detach()
             self._next_commands = self._prefetch = None
@@ -325,15 +329,16 @@ class Replica(ReplicaBase):
         self._backlog_is_due = self.has_backlog
 
     def _prefetch_next(self, outbox: Outbox) -> bool:
-        """Continue reading the rows of the first committed entry. Return whether it may run."""
-        entry = self._committed[0]
-        if (
-            self._next_commands is None
-            and entry.kind is EntryKind.COMMANDS
-            and entry.level <= FEATURE_LEVEL
-            and entry.index not in self._skipped
-        ):
-            self._next_commands = self.requests.commands_of(entry)
+        """Continue reading the rows of the next entry or step. Return whether it may run."""
+        if self._next_commands is None:
+            if self.machine.unfinished:
+                self._next_commands = self.machine.unfinished[:1]
+            else:
+                entry = self._committed[0]
+                is_run = entry.level <= FEATURE_LEVEL and entry.index not in self._skipped
+                if entry.kind is not EntryKind.COMMANDS or not is_run:
+                    return True
+                self._next_commands = self.requests.commands_of(entry)
             self._prefetch = self.machine.prefetch(self._next_commands)
         prefetch = self._prefetch
         return prefetch is None or prefetch.advance(outbox.budget.apply_time, outbox.reads)
@@ -393,7 +398,7 @@ class Replica(ReplicaBase):
     @property
     def has_backlog(self) -> bool:
         """Whether there are committed entries to apply."""
-        return bool(self._committed)
+        return bool(self._committed or (self.machine.unfinished and not self.consensus.rebuilding))
 
     @property
     def has_due_backlog(self) -> bool:
@@ -405,7 +410,7 @@ class Replica(ReplicaBase):
         """
         if self._prefetch is not None and self._prefetch.is_waiting():
             return False
-        return bool(self._committed) and (
+        return self.has_backlog and (
             self._backlog_is_due
             or self.group == CATALOG_GROUP
             or self.is_leader

@@ -31,6 +31,9 @@ marked as format version 2. Releases that know only version 1 reject such data.
 FORMAT_3_LEVEL = 6
 """The first feature level at which large values are stored once (see ``kv/large_values.py``)."""
 
+SWEEP = b"sweep"
+"""The key suffix of the row that lists the rest of a large delete (see ``kv/sweep.py``)."""
+
 CLEARED = b"cleared"
 """The key suffix of the row that records how far a replica has deleted compacted history.
 

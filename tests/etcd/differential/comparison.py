@@ -45,7 +45,8 @@ class Comparison:
         self.nodes = nodes
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self.differences: Counter[Row] = Counter()
-        self.events = 0
+        self.events = self.large_deletes = 0
+        self._unordered: set[int] = set()
         self._compacted = 0
         self._streams: dict[int, tuple[WatchStream, WatchStream]] = {}
         """The open watch streams, as a dict from node index to (etcd stream, kvorum stream).
@@ -106,31 +107,16 @@ class Comparison:
 
     def _expected(self, request: Any, actual: Any) -> Any:
         """Send `request`, or its documented equivalent, to etcd and return the result."""
-        if isinstance(actual, etcd.DeleteRangeResponse) and actual.deleted > 1:
-            return self._delete_in_steps(request, actual)
+        if tolerated.deleted_by(actual) > tolerated.PAGE_KEYS:
+            self.large_deletes += 1
+            if isinstance(actual, etcd.TxnResponse):
+                self._unordered.add(actual.header.revision)
+                self.differences[Row.EVENT_ORDER] += 1
         if error := tolerated.newer_error(request):
             return error
         equivalent, rows = tolerated.equivalent(request)
         self.differences.update(rows)
         return _result(self.reference, equivalent)
-
-    def _delete_in_steps(
-        self, request: etcd.DeleteRangeRequest, actual: etcd.DeleteRangeResponse
-    ) -> Any:
-        """Delete a range from etcd, in the same revisions as kvorum if it exceeds one page."""
-        span = {"key": request.key, "range_end": request.range_end}
-        before = call(self.reference, etcd.RangeRequest(**span, keys_only=not request.prev_kv))
-        expected = etcd.DeleteRangeResponse()
-        if tolerated.exceeds_page(before.kvs):
-            self.differences[Row.LARGE_DELETE] += 1
-            for revision in range(before.header.revision + 1, actual.header.revision):
-                rest = call(self.nodes[0], etcd.RangeRequest(**span, revision=revision, limit=1))
-                step = etcd.DeleteRangeRequest(
-                    key=request.key, range_end=rest.kvs[0].key, prev_kv=request.prev_kv
-                )
-                _add(expected, _result(self.reference, step))
-        _add(expected, _result(self.reference, request))
-        return expected
 
     def _explain(self, request: Any, expected: Any, actual: Any) -> Row:
         """Return the documented difference that explains why etcd's and kvorum's results differ.
@@ -204,6 +190,12 @@ class Comparison:
 
     def _summary(self, record: Record) -> etcd.WatchResponse:
         events = [one for one in record.events if not tolerated.is_lost(one, self._compacted)]
+        events.sort(
+            key=lambda one: (
+                one.kv.mod_revision,
+                one.kv.key if one.kv.mod_revision in self._unordered else b"",
+            )
+        )
         return etcd.WatchResponse(events=events, compact_revision=record.compact_revision)
 
     def close(self) -> None:
@@ -236,11 +228,6 @@ def _lags(expected: Any, actual: Any) -> bool:
     if isinstance(expected, Failed) or isinstance(actual, Failed):
         return bool(actual != expected)
     return bool(actual.header.revision < expected.header.revision)
-
-
-def _add(total: etcd.DeleteRangeResponse, step: etcd.DeleteRangeResponse) -> None:
-    step.deleted += total.deleted
-    total.MergeFrom(step)
 
 
 def _difference(request: Any, expected: Any, actual: Any) -> Difference:

@@ -15,9 +15,7 @@ from tests.etcd.differential.endpoint import Failed, call
 from tests.etcd.differential.workload import SHORT_LEASES
 from tests.kit.etcd_stub import EtcdStub
 
-PAGE_KEYS, PAGE_BYTES = 1000, 1 << 20
-ITEM_BYTES = 64
-"""An upper bound for the bytes that kvorum counts for an item besides its key and value."""
+PAGE_KEYS = 1000
 SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 
 
@@ -27,8 +25,7 @@ class Row(Enum):
     ZERO_BYTE = "Keys that begin with a zero byte"
     KEY_SIZE = "Key size"
     HUGE_REQUEST = "A request above 2 MiB"
-    LARGE_DELETE = "`DeleteRange` of more than 1,000 keys"
-    LARGE_TXN = "A txn that deletes and compares more than 1,000 keys"
+    EVENT_ORDER = "Order of the events of a txn that deletes more than 1,000 keys"
     TXN_SHAPE = "Nested txns"
     PUT_AND_DELETE = "A txn that puts a key and deletes it"
     SEVERAL_ERRORS = "A request with several errors"
@@ -60,10 +57,12 @@ def _read(reference: EtcdStub, part: Any) -> etcd.RangeResponse:
     return call(reference, etcd.RangeRequest(key=part.key, range_end=end))
 
 
-def exceeds_page(kvs: list[etcd.KeyValue]) -> bool:
-    """Return whether `kvs` may be too many or too large for one result of kvorum."""
-    size = sum(len(kv.key) + len(kv.value) + ITEM_BYTES for kv in kvs)
-    return len(kvs) > PAGE_KEYS or size > PAGE_BYTES
+def deleted_by(response: Any) -> int:
+    """Return the number of keys that the request with this `response` has deleted."""
+    if isinstance(response, etcd.TxnResponse):
+        parts = response.responses
+        return sum(deleted_by(getattr(one, one.WhichOneof("response"))) for one in parts)
+    return response.deleted if isinstance(response, etcd.DeleteRangeResponse) else 0
 
 
 # --- Requests that kvorum rejects. They are not sent to etcd, which might apply them. ---
@@ -84,19 +83,6 @@ def _depth(request: Any) -> int:
         return 0
     nested = [one for one in (*request.success, *request.failure) if one.HasField("request_txn")]
     return 1 + max((_depth(one.request_txn) for one in nested), default=0)
-
-
-def _touches_many_keys(request: Any, reference: EtcdStub) -> bool:
-    parts = _parts(request, etcd.Compare, etcd.DeleteRangeRequest)
-    return sum(_read(reference, part).count for part in parts) > PAGE_KEYS
-
-
-def _returns_large_previous(request: Any, reference: EtcdStub) -> bool:
-    puts, reads = _parts(request, etcd.PutRequest), _parts(request, etcd.RangeRequest)
-    writes = [one for one in puts + _parts(request, etcd.DeleteRangeRequest) if one.prev_kv]
-    kvs = [kv for part in writes + reads for kv in _read(reference, part).kvs]
-    kvs += [put for read in reads for put in puts if _covers(read, put.key)]
-    return bool(writes) and exceeds_page(kvs)
 
 
 def _covers(span: Any, key: bytes) -> bool:
@@ -133,10 +119,6 @@ REJECTIONS: list[tuple[Row, str, Callable[[Any, EtcdStub], bool]]] = [
     (Row.TXN_SHAPE, "nested", lambda request, _: _depth(request) > 32),
     (Row.TXN_SHAPE, "too many operations", lambda request, _: len([*parts_of(request)]) > 1025),
     (Row.PUT_AND_DELETE, "duplicate key", _hides_put_and_delete),
-    (Row.LARGE_TXN, "contain too many keys", _touches_many_keys),
-    (Row.LARGE_TXN, "deleted atomically", _touches_many_keys),
-    (Row.LARGE_TXN, "deleted atomically", _returns_large_previous),
-    (Row.LARGE_TXN, "previous values", _returns_large_previous),
 ]
 """The cases in which kvorum may reject a request that etcd accepts.
 

@@ -38,7 +38,7 @@ class KeepAlive:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """Revokes a lease and deletes its first `limit` keys."""
+    """Revokes a lease and deletes its first `limit` keys, or all if that is 0."""
 
     lease: int
     limit: int

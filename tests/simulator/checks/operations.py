@@ -68,7 +68,7 @@ class Scan:
 
 @dataclass(frozen=True, slots=True)
 class DeleteRange:
-    """Deletes the first ``limit`` items of [start, end)."""
+    """Deletes the first ``limit`` items of [start, end), or all atomically if that is 0."""
 
     start: bytes
     end: bytes

@@ -115,6 +115,8 @@ class Replay:
         for entry in log:
             before = self.model
             results = machine.apply(entry)
+            while machine.unfinished:
+                machine.continue_entry()
             overlay.flush()
             if entry.kind is EntryKind.COMMANDS:
                 batch = CommandBatch.FromString(entry.payload)
@@ -143,7 +145,7 @@ class Replay:
 
     def _execute(self, entry: Entry, submission: command_pb2.Submission, encoded: bytes) -> None:
         """Check one command and the result that the product returned for it."""
-        operation = operation_of_submission(submission, self.config.range_keys_max)
+        operation = operation_of_submission(submission, self.config.range_keys_max, entry.level)
         if operation is None:
             return
         number = number_of(submission)

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import assert_never
 
 from kvorum_proto import command_pb2
+from kvorum_server.kv.sweep import SWEEP_LEVEL
 from tests.simulator.checks.leases import (
     CHOSEN_MAX,
     PRIVATE,
@@ -130,7 +131,7 @@ def _range_of(scan: Scan) -> command_pb2.Range:
 
 
 def _delete_range_of(delete: DeleteRange) -> command_pb2.DeleteRange:
-    return command_pb2.DeleteRange(key=delete.start, range_end=delete.end)
+    return command_pb2.DeleteRange(key=delete.start, range_end=delete.end, atomic=not delete.limit)
 
 
 def _increment_of(increment: Increment) -> command_pb2.Increment:
@@ -205,10 +206,16 @@ def operation_of_query(query: command_pb2.Query) -> Get | Scan:
     return _scan_from(query.range)
 
 
+def atomic_limit(range_keys_max: int, level: int) -> int:
+    """Return how many keys one revision may delete, or 0 if a simulation has fewer keys."""
+    return 0 if level >= SWEEP_LEVEL else range_keys_max
+
+
 def operation_of_submission(
-    submission: command_pb2.Submission, range_keys_max: int
+    submission: command_pb2.Submission, range_keys_max: int, level: int = 1
 ) -> Operation | None:
     """Return the operation in `submission`, or None for session and maintenance commands."""
+    lease_limit = atomic_limit(range_keys_max, level)
     match submission.WhichOneof("command"):
         case "put":
             return _put_from(submission.put)
@@ -221,9 +228,9 @@ def operation_of_submission(
         case "lease_keep_alive":
             return KeepAlive(tuple(submission.lease_keep_alive.leases))
         case "lease_revoke":
-            return Revoke(submission.lease_revoke.lease, range_keys_max)
+            return Revoke(submission.lease_revoke.lease, lease_limit)
         case "lease_expire":
-            return Expire(tuple(submission.lease_expire.leases), range_keys_max)
+            return Expire(tuple(submission.lease_expire.leases), lease_limit)
         case "increment":
             return _increment_from(submission.increment)
         case "compact":
@@ -249,7 +256,8 @@ def _end(key: bytes, range_end: bytes) -> bytes:
 
 
 def _delete_range_from(message: command_pb2.DeleteRange, limit: int) -> DeleteRange:
-    return DeleteRange(message.key, _end(message.key, message.range_end), limit)
+    end = _end(message.key, message.range_end)
+    return DeleteRange(message.key, end, 0 if message.atomic and message.range_end else limit)
 
 
 def _increment_from(message: command_pb2.Increment) -> Increment:

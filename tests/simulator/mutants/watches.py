@@ -1,6 +1,7 @@
 """Mutants of watch event delivery. See ``consensus.py`` for the conventions."""
 
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -30,10 +31,10 @@ def repeat_events_after_catch_up(patch: pytest.MonkeyPatch) -> None:
     original = GroupWatches._run
 
     def run(
-        self: GroupWatches, watch_group: WatchGroup, changes: Changes, effort: int, floor: int
+        self: GroupWatches, watch_group: WatchGroup, changes: Changes, *limits: Any
     ) -> int:
         was_live = watch_group.position == changes._recent_from
-        left = original(self, watch_group, changes, effort, floor)
+        left = original(self, watch_group, changes, *limits)
         joined = self._watch_groups.get(changes.next_position)
         if joined is not None and not was_live and changes._recent_from not in self._watch_groups:
             self._remove(joined)

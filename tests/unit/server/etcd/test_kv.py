@@ -314,3 +314,35 @@ async def test_txn_compacted_before_its_reads_are_complete_succeeds(tmp_path, mo
         assert (keys(limited), limited.count, keys(whole)) == (names[:1], 10, names)
         assert whole.kvs[1].value == (b"new" if writes else b"v")
         await compactions[0]  # the hold has ended
+
+
+async def test_large_delete_takes_one_revision_and_returns_its_previous_values(tmp_path):
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names = await fill(served, 30)
+        first = pb.DeleteRangeRequest(key=b"k", range_end=b"k012", prev_kv=True)
+        response = await served.etcd.DeleteRange(first)
+        assert (response.deleted, response.header.revision) == (12, 32)
+        assert [one.key for one in response.prev_kvs] == names[:12]
+        operations = [
+            delete(key=b"k", range_end=b"k020", prev_kv=True),
+            put(b"k029", b"new", prev_kv=True),
+            delete(key=b"k015", range_end=b"k029", prev_kv=True),
+        ]
+        compare = pb.Compare(key=b"k", range_end=b"l", target=pb.Compare.VALUE, value=b"v")
+        txn = await served.etcd.Txn(pb.TxnRequest(compare=[compare], success=operations))
+        assert txn.header.revision == 33
+        assert txn.responses[1].response_put.prev_kv.value == b"v"
+        for index, expected in ((0, names[12:20]), (2, names[20:29])):
+            assert [
+                one.key for one in txn.responses[index].response_delete_range.prev_kvs
+            ] == expected
+
+
+async def test_delete_above_the_atomic_limit_takes_several_revisions(tmp_path):
+    async with serving(tmp_path, range_keys_max=1) as served:
+        await fill(served, 101)
+        request = pb.DeleteRangeRequest(key=b"k", range_end=b"l")
+        rejected = served.etcd.Txn(pb.TxnRequest(success=[{"request_delete_range": request}]))
+        assert "may cover 100 keys" in (await failure(rejected))[1]
+        response = await served.etcd.DeleteRange(request)
+        assert (response.deleted, response.header.revision) == (101, 203)

@@ -53,9 +53,17 @@ class Harness:
         """Apply one entry as a leader does, and write its rows."""
         entry = self.entry(*submissions, stamp=stamp)
         results = [Result.FromString(one) for one in self.machine.apply(entry, submissions)]
+        self.finish()
+        return results
+
+    def finish(self) -> None:
+        """Run the remaining steps of the last entry, and write its rows."""
         self.overlay.flush()
         self.machine.check_invariants()
-        return results
+        while self.machine.unfinished:
+            self.machine.continue_entry()
+            self.overlay.flush()
+            self.machine.check_invariants()
 
     def do(self, submission: Submission, *, stamp: int | None = None) -> Result:
         """Apply one command in its own entry and return its result."""

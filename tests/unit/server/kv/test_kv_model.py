@@ -252,10 +252,9 @@ def test_every_scenario_matches_model(scenario: list[list[Submission] | str], le
             note(f"{submissions} -> {expected}")
             assert [without_text(Result.FromString(one)) for one in results] == expected
             assert quiet.machine.apply(entry) == results, "apply is deterministic"
-        busy.overlay.flush()
-        busy.machine.check_invariants()
+        busy.finish()
         assert_same_past(busy, model)
-    quiet.overlay.flush()
+    quiet.finish()
     quiet.stamp = busy.stamp
     assert_same_past(quiet, model)
     quiet.machine.check_invariants()

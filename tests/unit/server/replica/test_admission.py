@@ -265,7 +265,9 @@ def txn_of(*ranges: wire.Range) -> Submission:
     [
         (Submission(lease_grant=wire.LeaseGrant(lease=1)), 1),
         (Submission(lease_revoke=wire.LeaseRevoke(lease=1)), 21),
-        (Submission(lease_expire=wire.LeaseExpire(leases=[1, 2])), 50),
+        (Submission(lease_expire=wire.LeaseExpire(leases=[1, 2])), 1024),
+        (Submission(delete_range=wire.DeleteRange(key=b"k")), 1),
+        (Submission(delete_range=wire.DeleteRange(key=b"k", range_end=b"l", atomic=True)), 1024),
         (Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=range(30))), 30),
         (
             Submission(

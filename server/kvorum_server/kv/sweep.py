@@ -1,0 +1,198 @@
+"""Spreads a large atomic delete over several turns of the event loop. From feature level 6.
+
+The command deletes the first keys, counts the others and returns its full result. The remaining
+ranges and leases are stored in the row ``SWEEP``, and are deleted in steps that join the command's
+revision. Until the last step, the replica applies no other entry and serves no reads or watches.
+
+The steps depend only on the rows, so a replica that restarts or receives a snapshot in between
+continues them and reaches the same state.
+"""
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from kvorum_proto.command_pb2 import CommandBatch, DeleteRange, ErrorCode, Range, Submission
+from kvorum_server.config import MIB, Config
+from kvorum_server.kv.history import current_rows
+from kvorum_server.kv.lease import LeaseTable
+from kvorum_server.kv.locks import LockTable, is_in_range
+from kvorum_server.kv.mvcc import Versions
+from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.rows import VERSION
+from kvorum_server.kv.scan import Budget
+from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.rows import (
+    PREFIX_BYTES,
+    SWEEP,
+    Table,
+    table_prefix,
+    table_range,
+    unescape,
+)
+
+SWEEP_LEVEL: Final = 6
+
+STEPS_MAX: Final = 100
+KEYS_MAX: Final = 100_000
+
+DELETE_STEP_BYTES: Final = 8 * MIB
+"""One step of a range deletion ends after values of this size, because it may copy them into the
+history. Replicas must agree on the limit, so it cannot change.
+"""
+
+
+def sweep_keys_max(config: Config) -> int:
+    """Return how many keys one command may delete atomically, or compare.
+
+    >>> sweep_keys_max(Config()), sweep_keys_max(Config(range_keys_max=2))
+    (100000, 200)
+    """
+    return max(config.range_keys_max, min(STEPS_MAX * config.range_keys_max, KEYS_MAX))
+
+
+def key_weight(version: bytes) -> int:
+    """Return how many keys `version` counts as, for the time that its value takes to read."""
+    size = len(version) - VERSION.size
+    return 1 if size < 1024 else min(size // 128, STEPS_MAX)
+
+
+def too_large() -> Rejection:
+    """Return the rejection of an atomic range deletion that exceeds its limit."""
+    return Rejection(
+        ErrorCode.RANGE_TOO_LARGE,
+        "the range is too large to be deleted atomically; delete it in parts",
+        legacy_message="the range is too large to be deleted in one step",
+    )
+
+
+class Sweep:
+    """The deletes that the last command has left for later steps."""
+
+    __slots__ = ("_key", "_leases", "_locks", "_overlay", "_step_keys", "_versions", "pending")
+
+    def __init__(
+        self,
+        versions: Versions,
+        leases: LeaseTable,
+        locks: LockTable,
+        overlay: Overlay,
+        config: Config,
+    ) -> None:
+        self._versions = versions
+        self._leases = leases
+        self._locks = locks
+        self._overlay = overlay
+        self._step_keys = config.range_keys_max
+        self._key = table_prefix(versions.space, Table.META) + SWEEP
+        row = overlay.get(self._key)
+        self.pending: list[Submission] = CommandBatch.FromString(row or b"").submissions[:]
+        """The remaining work, as ``delete_range`` and ``lease_revoke`` commands."""
+
+    # --- While the command runs ---
+
+    def delete_range(self, delete: DeleteRange, budget: Budget) -> int:
+        """Start deleting a range, and return its number of keys. Raise Rejection, without any
+        change, if it exceeds `budget`.
+        """
+        count = weight = 0
+        for _, row in self.rows(Range(key=delete.key, range_end=delete.range_end)):
+            count += 1
+            weight += key_weight(row)
+            if weight > budget.sweep_keys_left and count > budget.keys_left:
+                raise too_large()
+        if count:
+            budget.sweep_keys_left = max(0, budget.sweep_keys_left - weight)
+            command = Submission()
+            command.delete_range.key, command.delete_range.range_end = delete.key, delete.range_end
+            self._start(command, budget)
+        return count
+
+    def end_lease(self, identity: int, keys: int, budget: Budget) -> int:
+        """Start deleting the unlocked keys of a lease with `keys` keys, and return their number."""
+        self._leases.end(identity)
+        count = sum(1 for _ in self._unlocked_keys(identity)) if self._locks.held else keys
+        if count:
+            command = Submission()
+            command.lease_revoke.lease = identity
+            self._start(command, budget)
+        return count
+
+    def _start(self, command: Submission, budget: Budget) -> None:
+        self.pending.append(command)
+        if budget.keys_left:
+            budget.keys_left -= self._delete_next(budget.keys_left)
+        if self.pending:
+            budget.keys_left = 0
+
+    def _unlocked_keys(self, lease: int) -> Iterator[bytes]:
+        keys = self._leases.iter_keys(lease)
+        return filter(self._locks.may_write, keys) if self._locks.held else keys
+
+    def covers(self, key: bytes) -> bool:
+        """Return whether `key` is in a scheduled range."""
+        ranges = [one.delete_range for one in self.pending]
+        return any(is_in_range(key, one.key, one.range_end) for one in ranges)
+
+    def rows(self, query: Range) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the current rows in the range of `query`, except for scheduled ranges."""
+        if self.pending:
+            return self._uncovered_rows(query)
+        return current_rows(self._overlay, self._versions.space, query)
+
+    def _uncovered_rows(self, query: Range) -> Iterator[tuple[bytes, bytes]]:
+        space = self._versions.space
+        start, end = table_range(space, Table.CURRENT, query.key, query.range_end)
+        ranges = [one.delete_range for one in self.pending]
+        covered = [table_range(space, Table.CURRENT, one.key, one.range_end) for one in ranges]
+        gaps = []
+        for first, last in [*sorted(covered), (end, end)]:
+            if start < min(first, end):
+                gaps.append((start, min(first, end)))
+            start = max(start, last)
+        for first, last in gaps[::-1] if query.reverse else gaps:
+            yield from self._overlay.scan(first, last, reverse=query.reverse)
+
+    # --- Steps ---
+
+    def step(self) -> int:
+        """Delete the next keys at the last revision, and return how many."""
+        self._versions.reopen()
+        deleted = self._delete_next(self._step_keys)
+        self._versions.commit()
+        return deleted
+
+    def _delete_next(self, keys_max: int) -> int:
+        versions, command = self._versions, self.pending[0]
+        if command.HasField("lease_revoke"):
+            keys = list(islice(self._unlocked_keys(command.lease_revoke.lease), keys_max + 1))
+        else:
+            keys = self._first_keys(command.delete_range, keys_max + 1)
+        deleted, bytes_max = 0, versions.superseded_bytes + DELETE_STEP_BYTES
+        while deleted < min(len(keys), keys_max) and versions.superseded_bytes < bytes_max:
+            versions.delete(keys[deleted])
+            deleted += 1
+        if deleted == len(keys):
+            del self.pending[0]
+        elif command.HasField("delete_range"):
+            command.delete_range.key = keys[deleted]
+        return deleted
+
+    def _first_keys(self, delete: DeleteRange, count_max: int) -> list[bytes]:
+        """Return the first keys of a range. If more follow, these exceed one step."""
+        keys: list[bytes] = []
+        size, query = 0, Range(key=delete.key, range_end=delete.range_end)
+        for row_key, row in current_rows(self._overlay, self._versions.space, query):
+            keys.append(unescape(row_key[PREFIX_BYTES:]))
+            if len(keys) == count_max or size >= DELETE_STEP_BYTES:
+                break
+            size += len(row)
+        return keys
+
+    def store(self) -> None:
+        """Write the remaining work to its row."""
+        if self.pending:
+            batch = CommandBatch(submissions=self.pending)
+            self._overlay.put(self._key, batch.SerializeToString(deterministic=True))
+        else:
+            self._overlay.delete(self._key)

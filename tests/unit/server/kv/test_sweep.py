@@ -1,0 +1,147 @@
+"""Atomic deletes that take several steps."""
+
+import pytest
+
+from kvorum_proto.command_pb2 import (
+    Compare,
+    Delete,
+    DeleteRange,
+    ErrorCode,
+    Increment,
+    LeaseGrant,
+    LeaseRevoke,
+    Operation,
+    Put,
+    Range,
+    Submission,
+    Txn,
+)
+from kvorum_server.config import Config
+from kvorum_server.kv import changes, sweep
+from kvorum_server.kv.group_view import GroupView
+from tests.unit.server.kv.kv_harness import SPACE, Harness
+
+CONFIG = Config(range_keys_max=2)
+ALL = Range(key=b"a", range_end=b"z")
+
+
+def filled(count, *, lease=0, level=6, config=CONFIG, value=b"v"):
+    harness = Harness(config)
+    harness.level, harness.wall_us = level, 10**15
+    if lease:
+        harness.do(Submission(lease_grant=LeaseGrant(lease=lease, ttl_ms=1000)))
+    puts = [Put(key=b"k%05d" % number, value=value, lease=lease) for number in range(count)]
+    harness.apply(*(Submission(put=put) for put in puts))
+    return harness
+
+
+def delete(key=b"k", end=b"l"):
+    return DeleteRange(key=key, range_end=end, atomic=True)
+
+
+def start(harness, command):
+    harness.machine.apply(harness.entry(command), [command])
+    harness.overlay.flush()
+
+
+def events_of(harness, revision, first=0):
+    return [change[:2] for change in harness.machine.changes.since((revision, first))]
+
+
+@pytest.mark.parametrize(
+    "command", [Submission(delete_range=delete()), Submission(lease_revoke=LeaseRevoke(lease=7))]
+)
+def test_restart_before_each_step_gives_the_same_rows(command):
+    steady, restarted = filled(9, lease=7), filled(9, lease=7)
+    steady.do(command)
+    start(restarted, command)
+    steps = 0
+    while restarted.machine.unfinished:
+        assert GroupView(1, SPACE, restarted.engine.snapshot()).is_sweeping
+        restarted.restart()
+        restarted.machine.continue_entry()
+        restarted.overlay.flush()
+        steps += 1
+    assert steps == 4
+    assert restarted.rows() == steady.rows()
+    assert not GroupView(1, SPACE, restarted.engine.snapshot()).is_sweeping
+    assert restarted.machine.status().revision == 11
+    assert events_of(restarted, 11) == [((11, number), b"k%05d" % number) for number in range(9)]
+    assert restarted.keys(ALL) == []
+    assert len(restarted.keys(Range(key=b"a", range_end=b"z", revision=10))) == 9
+
+
+def test_later_command_of_the_entry_sees_the_whole_delete():
+    harness = filled(9)
+    deleted, put = harness.apply(
+        Submission(delete_range=delete()), Submission(put=Put(key=b"k00008"))
+    )
+    assert (deleted.delete_range.deleted, deleted.delete_range.revision) == (9, 11)
+    assert put.put.revision == 12
+    assert harness.keys(ALL) == [b"k00008"]
+
+
+def test_later_operations_of_a_txn_do_not_see_the_keys():
+    harness = filled(9)
+    operations = [
+        Operation(delete_range=delete(b"k00001", b"k00006")),
+        Operation(delete=Delete(key=b"k00005")),
+        Operation(delete_range=delete(b"k00004", b"k00008")),
+        Operation(range=Range(key=b"a", range_end=b"z", reverse=True)),
+    ]
+    first, one, second, read = harness.do(Submission(txn=Txn(success=operations))).txn.results
+    assert (first.delete_range.deleted, one.delete.deleted, second.delete_range.deleted) == (
+        5,
+        0,
+        2,
+    )
+    assert [item.key for item in read.range.items] == [b"k00008", b"k00000"]
+    assert harness.keys(ALL) == [b"k00000", b"k00008"]
+
+
+def test_rejected_txn_deletes_nothing():
+    harness = filled(9)
+    harness.put(b"text", b"x")
+    operations = [Operation(delete_range=delete()), Operation(increment=Increment(key=b"text"))]
+    assert harness.do(Submission(txn=Txn(success=operations))).HasField("error")
+    assert len(harness.keys(ALL)) == 10
+
+
+@pytest.mark.parametrize(("level", "limit"), [(5, 2), (6, 200)])
+def test_limit_applies_to_deletes_and_compares(level, limit):
+    harness = filled(limit + 1, level=level)
+    for first, code in ((b"k", ErrorCode.RANGE_TOO_LARGE), (b"k00001", 0)):
+        compare = Compare(key=first, range_end=b"l", relation=Compare.EQUAL, version=1)
+        assert harness.do(Submission(txn=Txn(compares=[compare]))).error.code == code
+        assert harness.do(Submission(delete_range=delete(first))).error.code == code
+        assert len(harness.keys(ALL)) == (limit + 1 if code else 1)
+
+
+@pytest.mark.parametrize("written_at", [4, 5])
+def test_step_ends_after_large_old_values(written_at):
+    value = bytes(sweep.DELETE_STEP_BYTES // 2)
+    harness = filled(5, level=written_at, config=Config(), value=value)
+    harness.level = 6
+    start(harness, Submission(delete_range=delete()))
+    assert len(events_of(harness, 7)) == 2
+    harness.finish()
+    assert len(events_of(harness, 7)) == 5
+
+
+def test_full_disk_rejects_what_would_need_a_sweep():
+    harness = filled(3)
+    harness.machine.pacing.update(0)
+    txn = Submission(txn=Txn(failure=[Operation(delete_range=delete())]))
+    assert harness.machine.admit(txn).code == ErrorCode.RANGE_TOO_LARGE
+    assert harness.machine.admit(Submission(delete_range=delete(b"k00001"))) is None
+
+
+def test_events_of_a_large_revision_can_be_read_from_any_position():
+    count = 3 * changes.MARK_EVENTS
+    harness = filled(count, config=Config(range_keys_max=500))
+    revision = harness.do(Submission(delete_range=delete())).delete_range.revision
+    harness.put(b"next", b"")
+    whole = events_of(harness, revision)
+    assert len(whole) == count + 1
+    for first in (0, 1499, 1500, 1501, count - 1, count):
+        assert events_of(harness, revision, first) == whole[first:]
