@@ -136,12 +136,7 @@ class KvMachine:
         tokens: TokenRange | None = None,
         cache: RowCache | None = None,
     ) -> None:
-        """Load a partition's key-value state from the storage engine, or start empty if none is
-        stored. `space` is the number that prefixes the partition's storage keys.
-
-        `cache` is shared with the other partitions of the node. Raises NewerFormat or DamagedRows
-        if the rows cannot be read.
-        """
+        """Load the rows with the prefix `space`. Raises NewerFormat or DamagedRows."""
         self._meta_key = MetaRow.key(space)
         row = overlay.get(self._meta_key)
         meta = MetaRow(revision=FIRST_REVISION) if row is None else MetaRow.decode(space, row)
@@ -359,13 +354,13 @@ class KvMachine:
         sessions.finish_entry()
         leases.user = sessions.user = 0
         self._request_ids.finish_entry()
-        if self._range_was_rejected:
-            self._range_was_rejected = False
-            return [
-                self._with_range_limit(Result.FromString(one)).SerializeToString()
-                for one in results
-            ]
-        return results
+        return self._with_range_limits(results) if self._range_was_rejected else results
+
+    def _with_range_limits(self, results: list[bytes]) -> list[bytes]:
+        self._range_was_rejected = False
+        return [
+            self._with_range_limit(Result.FromString(one)).SerializeToString() for one in results
+        ]
 
     def _with_range_limit(self, result: Result) -> Result:
         """Return `result`. If it is a RANGE_TOO_LARGE error, first append the value of the

@@ -105,8 +105,7 @@ class ReplicaManager:
         self._now = 0
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._active: dict[GroupId, Replica] = {}
-        self._overlay = Overlay(engine)
-        self._clock = engine.clock
+        self._overlay, self._clock = Overlay(engine), engine.clock
         self._replicas = ReplicaRegistry(
             config=config,
             overlay=self._overlay,

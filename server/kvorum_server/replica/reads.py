@@ -136,7 +136,7 @@ class RoundRobin(Generic[Item]):
     def upcoming(self, count: int) -> list[Item]:
         """Return the items that the next `count` calls of ``take`` would return."""
         items: list[Item] = []
-        queues = deque(iter(queue) for queue in islice(self._ready.values(), count))
+        queues = deque([iter(queue) for queue in islice(self._ready.values(), count)])
         while queues and len(items) < count:
             queue = queues.popleft()
             found = next(queue, None)
