@@ -140,10 +140,7 @@ class KvMachine:
         self._meta_key = MetaRow.key(space)
         row = overlay.get(self._meta_key)
         meta = MetaRow(revision=FIRST_REVISION) if row is None else MetaRow.decode(space, row)
-        self._space = space
-        self._group = group
-        self._overlay = overlay
-        self._config = config
+        self._space, self._group, self._overlay, self._config = space, group, overlay, config
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
         self._format = meta.format
         self._leases = LeaseTable(space, overlay, config)
@@ -161,8 +158,8 @@ class KvMachine:
         self.changes = Changes(self._versions, history, engine)
         locks = LockTable()
         self._locked = locks.held
-        self._sweep = sweep = Sweep(self._versions, self._leases, locks, overlay, config)
-        self._sweep_keys_max = sweep_keys_max(config)
+        sweep = Sweep(self._versions, self._leases, locks, overlay, config)
+        self._sweep, self._sweep_keys_max = sweep, sweep_keys_max(config)
         self.unfinished: Sequence[Submission] = sweep.pending
         self._operations = Operations(self._versions, self._leases, history, overlay, locks, sweep)
         self._transactions = transactions = Transactions(
@@ -187,8 +184,7 @@ class KvMachine:
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._limits = NO_LIMITS
         self._range_was_rejected = False
-        self.hash_due = False
-        self.effort = 0
+        self.hash_due, self.effort = False, 0
         self._handlers = self._make_handlers()
         self._session_handlers = self._make_session_handlers()
 

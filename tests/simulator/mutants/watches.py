@@ -30,9 +30,7 @@ def repeat_events_after_catch_up(patch: pytest.MonkeyPatch) -> None:
     """A watch that catches up with the live events wrongly receives the latest batch twice."""
     original = GroupWatches._run
 
-    def run(
-        self: GroupWatches, watch_group: WatchGroup, changes: Changes, *limits: Any
-    ) -> int:
+    def run(self: GroupWatches, watch_group: WatchGroup, changes: Changes, *limits: Any) -> int:
         was_live = watch_group.position == changes._recent_from
         left = original(self, watch_group, changes, *limits)
         joined = self._watch_groups.get(changes.next_position)

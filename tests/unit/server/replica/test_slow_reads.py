@@ -8,6 +8,8 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.events import RowsRead, StateCheckRequested, WatchesRequested
 from kvorum_server.kv.group_view import slices
+from kvorum_server.kv.prefetch import ROUND_KEYS
+from kvorum_server.replica.read_ahead import ReadAhead
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.storage.time_slice import TimeSlice
 from tests.unit.server.multigroup.manager_setup import (
@@ -79,6 +81,14 @@ def test_gets_are_read_by_threads(machine):
     results = machine.query(*map(get, KEYS))
     assert keys_in(result.get.item for result in results) == KEYS
     assert machine.blocked < 0.1
+
+
+def test_read_ahead_hands_one_round_of_keys_to_threads(machine):
+    ahead, reads = ReadAhead(machine.replica), []
+    ahead.start([get(key) for key in KEYS])
+    assert not ahead.advance(TimeSlice(lambda: 0.0), reads)
+    assert [len(read.keys) for read in reads] == [ROUND_KEYS]
+    assert ahead.is_waiting()
 
 
 def test_get_ignores_prefetched_row_after_a_write(machine):
