@@ -470,12 +470,12 @@ class Cluster:
         """Check that the replica of `group` on `node` stores the same data as the other replicas.
 
         Replicas are compared at the same applied index. Corrupt and rebuilding replicas are
-        skipped.
+        skipped, as are those in the middle of a large delete.
         """
         replica = None if node.manager is None else node.manager.replicas.get(group)
         if replica is None or replica.consensus.rebuilding or node.engine.is_corrupt:
             return
-        if (node.number, group) in self.corrupt:
+        if (node.number, group) in self.corrupt or replica.machine.unfinished:
             return
         digest = blake2b(digest_size=8)
         for key, value in shared_rows(node.engine, replica.space):
