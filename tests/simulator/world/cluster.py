@@ -457,6 +457,8 @@ class Cluster:
                 # The replacement state may have a lower applied index.
                 self.checkers.nodes[node.identity].seen.pop(group, None)
                 continue
+            if replica.machine.unfinished:
+                continue
             machine = replica.machine.status()
             self.checkers.check_status(node.identity, group, status, machine)
             position = (replica.space, machine.applied_index)
@@ -569,6 +571,8 @@ class Cluster:
                 replica = None if node.manager is None else node.manager.replicas.get(group)
                 if replica is None or replica.consensus.rebuilding:
                     return f"{node.name} has no replica of group {group} or is rebuilding it"
+                if replica.machine.unfinished:
+                    return f"{node.name} is still deleting keys of group {group}"
                 status = replica.machine.status()
                 if status.leases and self.leases_expire:
                     return f"{node.name} still has {status.leases} leases in group {group}"
