@@ -119,8 +119,8 @@ def start_watch_ignoring_locks(patch: pytest.MonkeyPatch) -> None:
     original = Caller.revisions
 
     async def revisions(
-        self: Caller, groups: Sequence[int], key: bytes, range_end: bytes, timeout: float | None
+        self: Caller, groups: Sequence[int], key: bytes, range_end: bytes, *limits: float | None
     ) -> dict[int, int]:
-        return await original(self, groups, FIRST_KEY, FIRST_KEY + b"\0", timeout)
+        return await original(self, groups, FIRST_KEY, FIRST_KEY + b"\0", *limits)
 
     patch.setattr(Caller, "revisions", revisions)
