@@ -287,6 +287,7 @@ def test_txn_operation_limit_follows_the_option():
         count_operations(request, Config(transaction_operations_max=199))
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("writes", [[], [put(b"k001", b"new")]], ids=["reading", "writing"])
 async def test_txn_compacted_before_its_reads_are_complete_succeeds(tmp_path, monkeypatch, writes):
     fill_from_history = ranges.RangeReader.fill_from_history
