@@ -461,8 +461,12 @@ async def test_killing_leaders_loses_no_object_and_no_watch_event(
         for node in cluster.nodes:
             await writers.progress()
             await kill_as_leader(cluster, node)
-            await writers.progress()
-            cluster.start()
+            try:
+                await writers.progress()
+            finally:
+                cluster.start()  # later tests share the cluster
+            # Otherwise the next kill leaves no quorum, and ``hasleader`` ends the watch.
+            await cluster.caught_up()
         writers.is_stopped = True
         await asyncio.gather(*workers)
         last = await api.call("POST", config_maps, config_map("last"))
