@@ -23,6 +23,8 @@ from kvorum_proto import cluster_pb2 as wire
 from kvorum_proto.wire.stream import StreamBroken
 
 COMPARE_POLL_SECONDS = 0.1
+LATE_HASH_SECONDS = 10.0
+"""How long a comparison waits for a reachable replica that missed the leader's time limit."""
 LEADER_POLL_SECONDS = 0.05
 
 
@@ -247,16 +249,20 @@ async def compare_states(
     requested: set[tuple[int, int, int]] = set()
     """The group, term and index of the latest result at each request that a leader received."""
     found: dict[int, StateComparison] = {}
+    wait_until: dict[int, float] = {}
     while True:
         status = await cluster_status(dial, endpoints, timeout, cluster_id)
         leaders = _leaders(status)
         to_query: dict[str, set[tuple[int, int, int]]] = {}
+        is_waiting = False
         for group, (endpoint, name, replica) in leaders.items():
             term, log_end = queried.get(group, (0, 0))
             if term != replica.term:
                 queried[group] = (replica.term, replica.log_last)
-            elif group not in found and _finding_index(replica) > log_end:
+            elif _finding_index(replica) > log_end:
                 found[group] = _comparison(name, replica)
+                until = wait_until.setdefault(group, min(deadline, loop.time() + LATE_HASH_SECONDS))
+                is_waiting |= loop.time() < until and _awaits_late_hash(replica, status)
             # A check that was already in the log absorbs the request, so its result causes a retry.
             attempt = (group, replica.term, _finding_index(replica))
             if group not in found and attempt not in requested:
@@ -266,8 +272,9 @@ async def compare_states(
                 requested |= attempts
         groups = {replica.group for node in status.nodes for replica in node.groups}
         if groups and groups <= found.keys():
-            return tuple(found[group] for group in sorted(groups))
-        if loop.time() >= deadline:
+            if not is_waiting:
+                return tuple(found[group] for group in sorted(groups))
+        elif loop.time() >= deadline:
             group = min(groups - found.keys(), default=0)
             reason = "gave no result" if group in leaders else "has no leader"
             raise Unavailable(
@@ -299,6 +306,14 @@ def _finding_index(replica: GroupStatus) -> int:
     """
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0
+
+
+def _awaits_late_hash(leader: GroupStatus, status: ClusterStatus) -> bool:
+    """Return whether the result at `leader` lacks a replica, although all of them are running."""
+    replicas = [one for node in status.nodes for one in node.groups if one.group == leader.group]
+    running = sum(not one.rebuilding for one in replicas)
+    # Every release appends the missing replicas to the result in a clause that starts like this.
+    return ", no " in leader.comparison and not leader.differs and running >= len(leader.replicas)
 
 
 def _comparison(leader: str, replica: GroupStatus) -> StateComparison:
