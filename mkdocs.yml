@@ -54,6 +54,7 @@ nav:
       - guide/coordination.md
       - guide/testing.md
       - guide/moving-keys.md
+      - guide/undo.md
       - guide/observability.md
       - guide/http.md
       - guide/other-languages.md

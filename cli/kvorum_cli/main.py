@@ -48,6 +48,7 @@ COMMANDS = {
     "ls": "kvorum_cli.commands.browse",
     "du": "kvorum_cli.commands.browse",
     "history": "kvorum_cli.commands.browse",
+    "revert": "kvorum_cli.commands.revert",
     "export": "kvorum_cli.commands.export",
     "import": "kvorum_cli.commands.importing",
     "watch": "kvorum_cli.commands.watch",

@@ -36,6 +36,7 @@ from kvorum._errors import (
     OutOfBounds,
     PermissionDenied,
     RangeTooLarge,
+    RevertConflict,
     SeveralPartitions,
     StaleToken,
     TooStale,
@@ -80,6 +81,7 @@ from kvorum._recipes.queue import BlockingJob, BlockingQueue, Job, Queue
 from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
 from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
 from kvorum._recipes.view import BlockingView, View
+from kvorum._transactions.revert_plan import Revert, RevertStep
 from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._typed.client import BlockingTypedClient, TypedClient
 from kvorum._typed.values import JSON, TEXT, Codec, TypedEvent, TypedItem
@@ -118,6 +120,7 @@ from kvorum._types import (
     Role,
     ScanResult,
     StateComparison,
+    Time,
     TransactionInfo,
     TxnResult,
     User,
@@ -227,6 +230,9 @@ __all__ = [
     "ReadWriteLock",
     "ReclaimedSpace",
     "ReplicaStatus",
+    "Revert",
+    "RevertConflict",
+    "RevertStep",
     "RevokedCertificate",
     "Role",
     "Scan",
@@ -235,6 +241,7 @@ __all__ = [
     "SeveralPartitions",
     "StaleToken",
     "StateComparison",
+    "Time",
     "TooStale",
     "Transaction",
     "TransactionAborted",

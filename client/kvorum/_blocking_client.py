@@ -126,6 +126,8 @@ class Client(Blocking[AsyncClient]):
     scan = iterating(AsyncClient.scan)
     list_level = iterating(AsyncClient.list_level)
     history = blocking(AsyncClient.history)
+    revert = blocking(AsyncClient.revert)
+    apply_revert = blocking(AsyncClient.apply_revert)
     count = blocking(AsyncClient.count)
     watch = plain(AsyncClient.watch, BlockingWatch)
     view = plain(AsyncClient.view, BlockingView)

@@ -30,6 +30,7 @@ from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
 from kvorum._operations import as_seconds
 from kvorum._recipes.methods import RecipeMethods
+from kvorum._transactions.revert import RevertMethods
 from kvorum._transactions.transactions import TransactionMethods
 from kvorum._typed.client import TypedClient
 from kvorum._typed.values import Codec
@@ -52,6 +53,7 @@ T = TypeVar("T")
 class AsyncClient(
     RecipeMethods,
     TransactionMethods,
+    RevertMethods,
     LeaseMethods,
     BrowsingMethods,
     BackupMethods,

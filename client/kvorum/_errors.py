@@ -96,6 +96,18 @@ class Conflict(KvorumError):
         return _restore, (type(self), self.args), vars(self)
 
 
+class RevertConflict(Conflict):
+    """Keys were changed after the preview of a revert, which did not overwrite them.
+
+    Attributes:
+        keys: The changed keys.
+    """
+
+    def __init__(self, message: str, keys: tuple[bytes, ...] = ()) -> None:
+        super().__init__(message, None)
+        self.keys = keys
+
+
 class InvalidRequest(KvorumError, ValueError):
     """The request is invalid; retrying it unchanged cannot succeed."""
 
@@ -150,7 +162,7 @@ class Compacted(KvorumError):
     """The requested revision has been compacted.
 
     Attributes:
-        oldest_revision: The oldest revision that can still be read.
+        oldest_revision: The oldest revision that can still be read; 0 if a time was requested.
     """
 
     def __init__(self, message: str, oldest_revision: int) -> None:

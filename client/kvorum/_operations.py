@@ -6,10 +6,11 @@ locks. Users can neither name nor scan them; recipes use `RecipeKey`.
 """
 
 import contextlib
+import fnmatch
 import math
 import re
 import warnings
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from operator import index
@@ -150,6 +151,32 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
             "the range's end is empty; omit end to include all keys from the start of the range on"
         )
     return first or FIRST_KEY, last
+
+
+def glob_of(
+    pattern: Bytes, key: bytes, range_end: bytes
+) -> tuple[bytes, bytes, Callable[[bytes], object]]:
+    """Return the part of a range in which keys can match `pattern`, and a test for a key.
+
+    >>> key, range_end, matches = glob_of("app/?/*t", b"a", b"b")
+    >>> key, range_end, bool(matches("app/é/a/host".encode())), bool(matches(b"app/a/hosts"))
+    (b'app/', b'app0', True, False)
+    """
+    encoded = as_key(pattern, "match")
+    if not encoded:
+        raise InvalidRequest('the pattern is empty; "*" matches all keys')
+    stem = re.split(rb"[*?[]", encoded)[0]
+    ends = [end for end in (range_end, prefix_end(stem)) if end != TO_THE_END]
+    first = max(key, stem)
+    if ends and min(ends) <= first:
+        # No key can match. Keep the request valid, and let the test reject the only key.
+        return key, key + b"\x00", lambda name: False
+    match = re.compile(fnmatch.translate(encoded.decode(errors="surrogateescape"))).match
+    return (
+        first,
+        min(ends, default=TO_THE_END),
+        lambda name: match(name.decode(errors="surrogateescape")),
+    )
 
 
 def check_everything(key: bytes, range_end: bytes, everything: bool) -> str | None:

@@ -7,7 +7,7 @@ never a valid revision.
 import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Literal, TypeAlias, TypeVar, Union
 
 from kvorum._errors import DecodeError
@@ -19,6 +19,11 @@ Bytes: TypeAlias = str | bytes
 
 Duration: TypeAlias = float | timedelta
 """A length of time: a number of seconds, or a `timedelta`."""
+
+Time: TypeAlias = datetime | timedelta | str
+"""A moment in the past: a `datetime`, an age, or a string such as `"10m ago"` or ISO 8601. A time
+without a zone is local.
+"""
 
 
 def decode_value(key: bytes, value: bytes, decode: Callable[[bytes], T]) -> T:
@@ -78,9 +83,9 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A put or delete reported by a watch.
+    """A put or delete reported by a watch or by `AsyncClient.history`.
 
-    Returned by `Watch`; users do not construct it.
+    Returned by these; users do not construct it.
 
     Attributes:
         kind: `"put"` or `"delete"`.
@@ -91,6 +96,9 @@ class Event:
         create_revision: The revision that created the key; 0 for a delete.
         version: The key's version after the change; 0 for a delete.
         lease: The id of the key's lease; 0 if it has none or was deleted.
+        time: The leader's time of the change. None if it is unknown, and always in a watch.
+        user: The name of the user who made the change; empty if anonymous or unknown.
+        expired: Whether the key was deleted because its lease expired. False in a watch.
     """
 
     kind: Literal["put", "delete"]
@@ -101,6 +109,9 @@ class Event:
     create_revision: int = 0
     version: int = 0
     lease: int = 0
+    time: datetime | None = None
+    user: str = ""
+    expired: bool = False
 
     @property
     def text(self) -> str:

@@ -1337,16 +1337,18 @@ class HistoryResult(_message.Message):
     def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., compacted_revision: _Optional[int] = ...) -> None: ...
 
 class TimeResult(_message.Message):
-    __slots__ = ("revision", "now_us", "oldest_us", "misdated_revision")
+    __slots__ = ("revision", "now_us", "oldest_us", "misdated_revision", "undated_revision")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
     OLDEST_US_FIELD_NUMBER: _ClassVar[int]
     MISDATED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    UNDATED_REVISION_FIELD_NUMBER: _ClassVar[int]
     revision: int
     now_us: int
     oldest_us: int
     misdated_revision: int
-    def __init__(self, revision: _Optional[int] = ..., now_us: _Optional[int] = ..., oldest_us: _Optional[int] = ..., misdated_revision: _Optional[int] = ...) -> None: ...
+    undated_revision: int
+    def __init__(self, revision: _Optional[int] = ..., now_us: _Optional[int] = ..., oldest_us: _Optional[int] = ..., misdated_revision: _Optional[int] = ..., undated_revision: _Optional[int] = ...) -> None: ...
 
 class EtcdItems(_message.Message):
     __slots__ = ("kvs",)

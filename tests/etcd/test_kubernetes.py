@@ -14,6 +14,7 @@ import shutil
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from http import HTTPStatus
 from pathlib import Path
 
@@ -191,6 +192,22 @@ def test_kubectl_creates_applies_patches_and_deletes(kubectl: Kubectl) -> None:
     kubectl("delete", "configmap/a")
     assert "NotFound" in kubectl("get", "configmap/a", status=1)
     assert kubectl("get", "configmaps", "--output=name") == "configmap/b"
+
+
+def test_config_map_deleted_with_kubectl_comes_back_after_revert(
+    installation: Installation, kubectl: Kubectl, namespace: str
+) -> None:
+    kubectl("create", manifest=config_map("reverted", "precious"))
+    before = datetime.now(UTC).isoformat()
+    kubectl("delete", "configmap/reverted")
+    key = f"/registry/configmaps/{namespace}/reverted"
+    options = ["--endpoints", installation.cluster.endpoints]
+    if tls := installation.store_tls:
+        options += ["--tls-ca", tls.ca, "--tls-certificate", tls.certificate, "--tls-key", tls.key]
+    assert run([*options, "revert", key, "--to", before, "--yes"]) == 0
+    assert kubectl("get", "configmap/reverted", "--output=jsonpath={.data.value}") == "precious"
+    assert "configmap/reverted" in kubectl("get", "configmaps", "--output=name")
+    kubectl("patch", "configmap/reverted", '--patch={"data": {"value": "writable"}}')
 
 
 async def test_object_is_stored_in_kvorum_at_its_resource_version(

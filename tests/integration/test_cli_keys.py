@@ -202,7 +202,11 @@ async def test_du_lists_inner_prefixes_first(kv: AsyncClient) -> None:
 def test_history_lists_versions_of_deleted_key(kvorum: Shell, store: Client) -> None:
     put, deleted = store.put("past", "a\n").revision, store.delete("past").revision
     assert kvorum("history", "past") == f"{deleted}\tdelete\n{put}\tput\ta\\n\n"
-    versions = [{"revision": deleted, "kind": "delete"}]
+    time = store.history("past")[0].time.isoformat(timespec="microseconds")
+    long = kvorum("history", "past", "--long")
+    assert long.startswith(f"{deleted}\t{time}\t(anonymous)\tdelete\tpast\n")
+    origin = {"key": "past", "time": time, "user": None, "expired": False}
+    versions = [{"revision": deleted, "kind": "delete", **origin}]
     expected = {"key": "past", "versions": versions, "more": True}
     assert kvorum.json("history", "past", "--limit", "1") == expected
     assert "not found" in kvorum("history", "never", code=1)

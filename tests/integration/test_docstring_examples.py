@@ -38,6 +38,7 @@ PAGES = (
     "docs/guide/data-model.md",
     "docs/guide/moving-keys.md",
     "docs/guide/transactions.md",
+    "docs/guide/undo.md",
     "docs/guide/values.md",
     "docs/reference/errors.md",
 )

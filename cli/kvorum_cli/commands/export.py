@@ -6,15 +6,16 @@ import asyncio
 import math
 import os
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 
 import click
 
 from kvorum import AsyncClient, Compacted, Item, LeaseInfo
 from kvorum_cli.commands.key_files import Entry, ExportWriter
-from kvorum_cli.commands.kv import stale_option
+from kvorum_cli.commands.kv import at_option, match_option, stale_option
 from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.input_files import standard_output
@@ -36,33 +37,49 @@ LOOKUP_ATTEMPTS = 5
 )
 @click.argument("file", type=UserPath(dir_okay=False, allow_dash=True), default="-")
 @click.option("--prefix", default="", metavar="PREFIX", help="Export only keys with this prefix.")
+@match_option
+@at_option
 @click.option("--force", is_flag=True, help="Overwrite an existing file.")
 @stale_option
-def export(file: str, prefix: str, force: bool, stale: float | None) -> None:
+def export(
+    file: str,
+    prefix: str,
+    match: str | None,
+    at: int | datetime | None,
+    force: bool,
+    stale: float | None,
+) -> None:
     """Write keys, values and TTLs to FILE as JSON Lines.
 
     Without FILE, or with '-', writes to standard output. FILE appears only when it is complete.
     The export is a consistent snapshot of each partition. Read it with 'kvorum import'.
     """
-    stem = os.fsencode(prefix)
+    stem, pattern = os.fsencode(prefix), None if match is None else os.fsencode(match)
+
+    def write(client: AsyncClient, writer: ExportWriter) -> Awaitable[int]:
+        items = client.scan(prefix=stem, match=pattern, revision=at or 0, max_staleness=stale)
+        return _write(items, Expiries(client, stale), writer)
+
     if str(file) == "-":
-        _export_to_standard_output(stem, stale)
+        _export_to_standard_output(write)
         return
     path = Path(file)
     with new_file(path, force=force) as opened:
-        count = call(lambda client: _write(client, stem, ExportWriter(opened), stale))
+        count = call(lambda client: write(client, ExportWriter(opened)))
     if settings().json:
         write_json({"file": str(path), "keys": count})
     else:
         write_line(f"exported {key_count(count)} to {path}")
 
 
-def _export_to_standard_output(prefix: bytes, stale: float | None) -> None:
+def _export_to_standard_output(
+    write: Callable[[AsyncClient, ExportWriter], Awaitable[int]],
+) -> None:
     output = standard_output()
     writer = ExportWriter(output)
     with exiting_on_termination():
         try:
-            call(lambda client: _write(client, prefix, writer, stale))
+            call(lambda client: write(client, writer))
         except BaseException:
             try:
                 if not output.isatty():
@@ -73,14 +90,11 @@ def _export_to_standard_output(prefix: bytes, stale: float | None) -> None:
             raise
 
 
-async def _write(
-    client: AsyncClient, prefix: bytes, writer: ExportWriter, stale: float | None
-) -> int:
-    """Write all keys with `prefix` to `writer`, and return their number."""
-    expiries = Expiries(client, stale)
+async def _write(items: AsyncIterator[Item], expiries: Expiries, writer: ExportWriter) -> int:
+    """Write `items` to `writer`, and return their number."""
     with progress_bar("exporting", hidden=writer.is_terminal) as show:
-        async for items in _batches(client.scan(prefix=prefix, max_staleness=stale)):
-            writer.add(await expiries.entries(items))
+        async for batch in _batches(items):
+            writer.add(await expiries.entries(batch))
             show(key_count(writer.count), writer.size_bytes, None)
     writer.finish()
     return writer.count

@@ -12,6 +12,8 @@ import os
 import sys
 import warnings
 from collections.abc import Callable
+from datetime import datetime
+from typing import Any
 
 import click
 
@@ -28,6 +30,7 @@ from kvorum_cli.views.output import (
     write_note,
     write_value,
 )
+from kvorum_proto.times import parse_time
 
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)
@@ -49,6 +52,43 @@ stale_option = click.option(
     type=Seconds(zero=True),
     metavar="SECONDS",
     help="Allow a read from any node that is at most this stale (0: no limit).",
+)
+
+
+match_option = click.option(
+    "--match", metavar="GLOB", help="Select only keys that match, such as 'app/*/host'."
+)
+
+
+class Point(click.ParamType):  # type: ignore[type-arg]  # generic since click 8.5 only
+    """A click type for a revision or a time."""
+
+    name = "revision or time"
+
+    def convert(
+        self, value: Any, parameter: click.Parameter | None, context: click.Context | None
+    ) -> int | datetime:
+        """Parse an integer as a revision, and anything else as a time."""
+        if value.strip().lstrip("+-").isdigit():
+            return REVISION.convert(value, parameter, context)
+        try:
+            return parse_time(value)
+        except ValueError as error:
+            self.fail(f"{error}, or a revision", parameter, context)
+
+
+def _note_time(_context: click.Context, _parameter: click.Parameter, value: object) -> object:
+    if isinstance(value, datetime):
+        write_note(f"reading at {value.isoformat()}")
+    return value
+
+
+at_option = click.option(
+    "--at",
+    type=Point(),
+    callback=_note_time,
+    metavar="REVISION|TIME",
+    help="Read at this revision, age ('10m ago') or ISO 8601 time.",
 )
 
 
@@ -94,14 +134,15 @@ def put(
     kvorum get greeting
     kvorum get picture --raw > copy.png
     kvorum get greeting --at 2
+    kvorum get greeting --at '10m ago'
     kvorum get greeting --stale 1.5
     """,
 )
 @_key_argument()
 @click.option("--raw", is_flag=True, help="Write the exact bytes, without a newline.")
-@click.option("--at", type=REVISION, metavar="REVISION", help="Read at this revision.")
+@at_option
 @stale_option
-def get(key: str, raw: bool, at: int | None, stale: float | None) -> None:
+def get(key: str, raw: bool, at: int | datetime | None, stale: float | None) -> None:
     """Print the value of KEY.
 
     A text value is followed by a newline. A binary value is escaped on a terminal and written
@@ -178,26 +219,29 @@ def _delete_one(key: str) -> None:
     kvorum scan --prefix user/ --limit 10
     kvorum scan --from a --to c --output json
     kvorum scan --prefix user/ --count
+    kvorum scan --match 'user/*/email' --at '1h ago'
     """,
 )
 @click.option("--prefix", metavar="PREFIX", help="List only keys with this prefix.")
 @click.option("--from", "start", metavar="KEY", help="Start at this key. [the first]")
 @click.option("--to", "end", metavar="KEY", help="Stop before this key. [after the last]")
+@match_option
 @click.option("--limit", type=Number(1), metavar="N", help="List at most N items.")
 @click.option("--reverse", is_flag=True, help="List in descending order.")
 @click.option("--keys-only", is_flag=True, help="Omit the values.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
-@click.option("--at", type=REVISION, metavar="REVISION", help="Read at this revision.")
+@at_option
 @stale_option
 def scan(
     prefix: str | None,
     start: str | None,
     end: str | None,
+    match: str | None,
     limit: int | None,
     reverse: bool,
     keys_only: bool,
     count: bool,
-    at: int | None,
+    at: int | datetime | None,
     stale: float | None,
 ) -> None:
     """List keys and values in key order.
@@ -209,16 +253,27 @@ def scan(
         raise click.UsageError("give either --prefix or --from and --to")
     if end == "":
         raise click.UsageError("--to is empty; omit it to scan to the last key")
-    stem, first, last = (None if key is None else os.fsencode(key) for key in (prefix, start, end))
+    stem, first, last, pattern = (
+        None if key is None else os.fsencode(key) for key in (prefix, start, end, match)
+    )
+
+    async def count_keys(client: AsyncClient) -> int:
+        if pattern is None:
+            return await client.count(first, last, prefix=stem, max_staleness=stale)
+        total = 0
+        async for _ in client.scan(
+            first, last, prefix=stem, match=pattern, keys_only=True, max_staleness=stale
+        ):
+            total += 1
+        return total
+
     if count:
         if limit or reverse or keys_only or at:
             raise click.UsageError(
                 "--count cannot be combined with --limit, --reverse, --keys-only or --at; "
                 "omit those options to count the keys"
             )
-        _print_count(
-            call(lambda client: client.count(first, last, prefix=stem, max_staleness=stale))
-        )
+        _print_count(call(count_keys))
         return
 
     async def print_items(client: AsyncClient) -> None:
@@ -227,6 +282,7 @@ def scan(
             first,
             last,
             prefix=stem,
+            match=pattern,
             limit=limit or 0,
             reverse=reverse,
             keys_only=keys_only,
@@ -439,8 +495,10 @@ def _print_revision(done: PutResult) -> None:
         write_line(f"revision {done.revision}")
 
 
-def _not_found(key: str, at: int | None) -> Stop:
-    when = f" at revision {at}" if at else ""
+def _not_found(key: str, at: int | datetime | None) -> Stop:
+    when = ""
+    if at:
+        when = f" at {at.isoformat()}" if isinstance(at, datetime) else f" at revision {at}"
     return Stop(Exit.NOT_FOUND, f"key {quoted_key(key)} not found{when}")
 
 

@@ -10,6 +10,7 @@ from rich.console import Console
 from rich.progress import (
     BarColumn,
     DownloadColumn,
+    MofNCompleteColumn,
     Progress,
     TextColumn,
     TimeRemainingColumn,
@@ -19,11 +20,11 @@ from rich.progress import (
 from kvorum_cli.settings import settings
 
 Show = Callable[[str, int, int | None], None]
-"""Updates a progress bar with a label, the bytes done, and the total bytes if they are known."""
+"""Updates a progress bar with a label, the amount done, and the total if it is known."""
 
 
 @contextlib.contextmanager
-def progress_bar(activity: str, *, hidden: bool = False) -> Iterator[Show]:
+def progress_bar(activity: str, *, hidden: bool = False, in_bytes: bool = True) -> Iterator[Show]:
     """Show a progress bar on standard error if it is a terminal, unless `hidden` is set."""
     if hidden or not sys.stderr.isatty() or settings().json:
         yield lambda words, done_bytes, total_bytes: None
@@ -31,8 +32,7 @@ def progress_bar(activity: str, *, hidden: bool = False) -> Iterator[Show]:
     progress = Progress(
         TextColumn("{task.description}"),
         BarColumn(),
-        DownloadColumn(),
-        TransferSpeedColumn(),
+        *((DownloadColumn(), TransferSpeedColumn()) if in_bytes else (MofNCompleteColumn(),)),
         TextColumn("{task.fields[words]}"),
         TimeRemainingColumn(),
         console=Console(stderr=True),

@@ -67,16 +67,17 @@ def items(
     A caller that has already read the first page of results from each Raft group can pass those
     pages in `first_pages`.
     """
-    return Paged(_pages(read_page, groups, query, limit, first_pages))
+    return Paged(pages(read_page, groups, query, limit, first_pages))
 
 
-async def _pages(
+async def pages(
     read_page: ReadPage,
     groups: Sequence[int],
     query: Query,
     limit: int,
     first_pages: Sequence[ScanResult],
 ) -> AsyncIterator[list[Item]]:
+    """Yield the pages of `items`."""
     first_pages = first_pages or [await read_page(group, query) for group in groups]
     streams = [
         _pages_of_group(read_page, group, query, page)

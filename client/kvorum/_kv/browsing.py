@@ -1,20 +1,33 @@
 """The methods that list one level of the key hierarchy, and the retained versions of a key."""
 
 import asyncio
+import heapq
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import replace
+from itertools import islice
 
 from kvorum._core import scan as _scan
-from kvorum._core.results import RANGE
+from kvorum._core.results import RANGE, event_of
 from kvorum._errors import Compacted, DeadlineExceeded, InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue, allow_staleness
+from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._kv.watch import NOTHING_WRITTEN, Watch, put_of
-from kvorum._operations import TO_THE_END, as_bytes, as_key, as_whole, prefix_end, range_of
+from kvorum._operations import (
+    TO_THE_END,
+    UINT32_MAX,
+    as_bytes,
+    as_key,
+    as_whole,
+    prefix_end,
+    range_of,
+)
 from kvorum._types import Bytes, Duration, Event, Item, LevelEntry, ScanResult
-from kvorum_proto.command_pb2 import Query
+from kvorum_proto.command_pb2 import HistoryEvent, Query
+from kvorum_proto.kv_pb2 import WatchEvent
+from kvorum_proto.times import from_microseconds
 
 PAGE_ITEMS_MIN = 32
 PAGE_ITEMS_MAX = 1000
@@ -84,20 +97,27 @@ class BrowsingMethods(KeyValue):
         return _scan.Paged(level.pages(query, last, as_whole(limit, "limit")))
 
     async def history(
-        self, key: Bytes, *, limit: int = 100, timeout: Duration | None = None
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        limit: int = 100,
+        timeout: Duration | None = None,
     ) -> tuple[Event, ...]:
-        """Return the puts and deletes of a key that have not been compacted.
+        """Return the puts and deletes that have not been compacted, with their times and users.
 
-        A node searches all retained changes of the key's partition, so this is much slower than
+        A node searches the retained changes of a whole partition, so this is much slower than
         `get`. Use it for inspection, not in the request path of an application.
 
         Args:
-            key: The key. It may have been deleted.
+            key: A single key. It may have been deleted.
+            prefix: Select the keys with this prefix instead. Requires feature level 6.
             limit: The maximum number of events; 0 means no limit.
             timeout: The longest time to wait for the search to advance, in seconds.
 
         Returns:
-            The latest events, newest first. The current value is included regardless of its age.
+            The latest events, newest first. Those of different partitions are ordered by time. For
+            a single key, the current value is included regardless of its age.
 
         Raises:
             Compacted: Compaction repeatedly discarded the revisions that were being searched.
@@ -109,16 +129,26 @@ class BrowsingMethods(KeyValue):
             deleted, written = await kv.history("shade", limit=2)
             assert deleted.kind == "delete" and written.value == b"red"
         """
-        name, versions_max = as_key(key), as_whole(limit, "limit") or None
+        first, range_end = key_or_prefix(key, prefix)
+        count = min(as_whole(limit, "limit"), UINT32_MAX)
+        timeline = await Timeline.of(self._caller, first, range_end, timeout, "history")
+        await timeline.now()  # waits for committed transactions
+        if prefix is not None:
+            timeline.require("the history of a prefix")
+            lists = [
+                [change async for change in timeline.changes(group, limit=count)]
+                for group in timeline.groups
+            ]
+            merged = heapq.merge(*lists, key=lambda change: -change.time_us)
+            return tuple(map(_event_of, islice(merged, count or None)))
         for _ in range(HISTORY_ATTEMPTS - 1):
             with suppress(Compacted):
-                return await self._history(name, versions_max, timeout)
-        return await self._history(name, versions_max, timeout)
+                return await self._history(timeline, count)
+        return await self._history(timeline, count)
 
-    async def _history(
-        self, key: bytes, limit: int | None, timeout: Duration | None
-    ) -> tuple[Event, ...]:
-        events: deque[Event] = deque(maxlen=limit)
+    async def _history(self, timeline: Timeline, limit: int) -> tuple[Event, ...]:
+        key, timeout, (group,) = timeline.key, timeline.timeout, timeline.groups
+        events: deque[Event] = deque(maxlen=limit or None)
         oldest = NOTHING_WRITTEN
         try:
             item = await self.get(key, revision=oldest, timeout=timeout)
@@ -127,12 +157,22 @@ class BrowsingMethods(KeyValue):
             item = await self.get(key, revision=oldest, timeout=timeout)
         if item is not None:
             events.append(put_of(item))
-        group = (await self._caller.table("history", timeout)).group_of(key)
-        newest = (await self._caller.revisions([group], key, b"", timeout))[group]
-        if newest > oldest:
+        if timeline.is_recorded:
+            changes = timeline.changes(group, after=oldest, limit=limit)
+            events += reversed([_event_of(change) async for change in changes])
+        elif (newest := (await timeline.now())[group]) > oldest:
             async with self.watch(key, from_revision=oldest + 1, timeout=timeout) as watch:
                 await _collect(watch, newest, events, self._caller.seconds(timeout))
         return tuple(reversed(events))
+
+
+def _event_of(change: HistoryEvent) -> Event:
+    return replace(
+        event_of(WatchEvent(item=change.item)),
+        time=from_microseconds(change.time_us) if change.time_us else None,
+        user=change.author.name,
+        expired=change.author.expired,
+    )
 
 
 async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: float) -> None:

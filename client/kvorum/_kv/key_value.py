@@ -27,6 +27,7 @@ from kvorum._io.caller import Caller, Pending
 from kvorum._io.user_warning import start_of, warn_application, warn_if_string
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import grant_all, grant_in
+from kvorum._kv.timeline import Revisions, Timeline, as_point
 from kvorum._kv.txn_reads import complete_reads
 from kvorum._kv.watch import Places, Watch
 from kvorum._operations import (
@@ -40,8 +41,8 @@ from kvorum._operations import (
     as_key,
     as_seconds,
     as_ttl_ms,
-    as_whole,
     check_everything,
+    glob_of,
     range_of,
     write_increment,
     write_lifetime,
@@ -55,6 +56,7 @@ from kvorum._types import (
     Item,
     PutResult,
     ScanResult,
+    Time,
     TxnResult,
 )
 from kvorum_proto import command_pb2 as wire
@@ -461,7 +463,7 @@ class KeyValue:
         self,
         key: Bytes,
         *,
-        revision: int = 0,
+        revision: int | Time = 0,
         max_staleness: Duration | None = None,
         timeout: Duration | None = None,
     ) -> Item | None:
@@ -469,7 +471,8 @@ class KeyValue:
 
         Args:
             key: The key.
-            revision: Read the key as of this revision; 0 reads the latest.
+            revision: Read the key as of this revision, or a time such as `"10m ago"`; 0 reads the
+                latest.
             max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
                 allows any lag. By default the read is linearizable.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
@@ -494,7 +497,9 @@ class KeyValue:
         message = query.get
         message.key = name = as_key(key)
         if revision:
-            message.revision = as_whole(revision, "revision")
+            point = as_point(revision, "revision")
+            timeline = await Timeline.of(self._caller, name, b"", timeout, "get")
+            (message.revision,) = (await timeline.at(point)).values()
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
         table = self._caller.dispatcher.table
@@ -557,10 +562,11 @@ class KeyValue:
         end: Bytes | None = None,
         *,
         prefix: Bytes | None = None,
+        match: Bytes | None = None,
         limit: int = 0,
         reverse: bool = False,
         keys_only: bool = False,
-        revision: int = 0,
+        revision: int | Time = 0,
         max_staleness: Duration | None = None,
         page_size: int = 1000,
         timeout: Duration | None = None,
@@ -575,10 +581,13 @@ class KeyValue:
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
+            match: Return only the keys that match this pattern, as in `fnmatch`: `*` matches any
+                text, including slashes. The client filters the keys, and reads all that start with
+                the text before the first wildcard.
             limit: The maximum number of items; 0 means no limit.
             reverse: Iterate in descending key order.
             keys_only: Omit the values.
-            revision: Read as of this revision; 0 reads the latest.
+            revision: Read as of this revision, or a time such as `"10m ago"`; 0 reads the latest.
             max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
                 allows any lag. By default the read is linearizable.
             page_size: The maximum number of items per request.
@@ -589,7 +598,7 @@ class KeyValue:
 
         Raises:
             Compacted: The scan's revision has been compacted.
-            SeveralPartitions: `revision` is given and the range spans partitions.
+            SeveralPartitions: `revision` is a number and the range spans partitions.
 
         Example::
 
@@ -602,37 +611,28 @@ class KeyValue:
                 f"limit must be at least 0 and page_size at least 1, but they are {limit} and "
                 f"{page_size}"
             )
+        matches = None
+        if match is not None:
+            key, range_end, matches = glob_of(match, key, range_end)
         query = Query()
         query.range.key, query.range.range_end = key, range_end
-        query.range.limit = min(limit or page_size, page_size, UINT32_MAX)
+        query.range.limit = min(page_size if matches else limit or page_size, page_size, UINT32_MAX)
         query.range.reverse, query.range.keys_only = reverse, keys_only
-        query.range.revision = as_whole(revision, "revision")
+        point = as_point(revision, "revision")
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
 
         async def pages() -> AsyncIterator[Iterable[Item]]:
-            table = await self._caller.table("scan", timeout)
-            groups = table.groups_of_range(key, range_end)
-            if revision and len(groups) > 1:
-                raise SeveralPartitions(
-                    "the range spans several partitions, whose revisions differ, so it cannot be "
-                    "read at one revision: omit the revision argument, or give its keys a common "
-                    "hash tag (keys with the same text in braces, such as {a}/1 and {a}/2, share a "
-                    "partition)"
-                )
-
-            def start(group: int, page: Query) -> Pending[ScanResult]:
-                route = self._caller.dispatcher.route(group, any_replica=bool(page.consistency))
-                return self._caller.start_query(route, page, RANGE, timeout)
-
-            async def read_page(group: int, page: Query) -> ScanResult:
-                return await self._caller.finish(start(group, page))
-
-            first_pages = await self._caller.finish_all([start(group, query) for group in groups])
-            items = _scan.items(read_page, groups, query, limit, first_pages=first_pages)
-            del first_pages  # or they would stay in memory until the scan ends
-            async for found in items.pages:
-                yield found
+            timeline = await Timeline.of(self._caller, key, range_end, timeout, "scan")
+            revisions, left = await timeline.at(point), limit or None
+            found = scan_groups(self._caller, query, revisions, 0 if matches else limit, timeout)
+            async for page in found:
+                if matches:
+                    page[:] = [item for item in page if matches(item.key)][:left]
+                    left = left and left - len(page)
+                yield page
+                if left == 0:
+                    return
 
         return _scan.Paged(pages())
 
@@ -822,6 +822,28 @@ class KeyValue:
             assert (await kv.txn(when=[kv.mod_revision("a") == written.revision])).succeeded
         """
         return Field("mod_revision", key, end)
+
+
+async def scan_groups(
+    caller: Caller, query: Query, revisions: Revisions, limit: int, timeout: Duration | None
+) -> AsyncIterator[list[Item]]:
+    """Yield the merged pages of the range `query`, with each group at its revision (0: latest)."""
+
+    def start(group: int, page: Query) -> Pending[ScanResult]:
+        if revisions[group]:
+            page = Query.FromString(page.SerializeToString())
+            page.range.revision = revisions[group]
+        route = caller.dispatcher.route(group, any_replica=bool(page.consistency))
+        return caller.start_query(route, page, RANGE, timeout)
+
+    async def read_page(group: int, page: Query) -> ScanResult:
+        return await caller.finish(start(group, page))
+
+    first_pages = await caller.finish_all([start(group, query) for group in revisions])
+    pages = _scan.pages(read_page, list(revisions), query, limit, first_pages)
+    del first_pages  # or they would stay in memory until the scan ends
+    async for page in pages:
+        yield page
 
 
 def allow_staleness(query: Query, max_staleness: Duration) -> None:

@@ -13,7 +13,7 @@ from kvorum._recipes.optimistic import ATTEMPTS_MAX
 from kvorum._typed.values import Codec, TypedItem, typed_item
 from kvorum._typed.view import BlockingTypedView, TypedView
 from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
-from kvorum._types import Bytes, Duration, Item, PutResult, decode_value
+from kvorum._types import Bytes, Duration, Item, PutResult, Time, decode_value
 
 T = TypeVar("T")
 
@@ -40,7 +40,7 @@ class TypedClient(Generic[T]):
         self,
         key: Bytes,
         *,
-        revision: int = 0,
+        revision: int | Time = 0,
         max_staleness: Duration | None = None,
         timeout: Duration | None = None,
     ) -> TypedItem[T] | None:
@@ -164,9 +164,10 @@ class TypedClient(Generic[T]):
         end: Bytes | None = None,
         *,
         prefix: Bytes | None = None,
+        match: Bytes | None = None,
         limit: int = 0,
         reverse: bool = False,
-        revision: int = 0,
+        revision: int | Time = 0,
         max_staleness: Duration | None = None,
         page_size: int = 1000,
         timeout: Duration | None = None,
@@ -182,6 +183,7 @@ class TypedClient(Generic[T]):
             start,
             end,
             prefix=prefix,
+            match=match,
             limit=limit,
             reverse=reverse,
             revision=revision,

@@ -112,27 +112,34 @@ class TimelineQueries:
         answer, now_us = result.time, query.now_us + STEP_US_MAX
         answer.now_us = query.now_us
         runs = list(self._runs())
-        ceiling_us = query.now_us
+        # A revision that is dated after a later one may have been written before the time.
+        ceiling_us, suspect = query.now_us, 0
         for position, (first, last) in enumerate(runs):
-            if first.time_us > query.time_us:
+            found, following = Moment(), first
+            if first.time_us <= query.time_us:
+                found, following = self._search(first, last, query.time_us)
+            if following.revision:
+                is_ahead = following.time_us > ceiling_us + CLOCK_SKEW_US_MAX
+                suspect = following.revision if is_ahead else 0
+            if not found.revision:
                 ceiling_us = min(ceiling_us, first.time_us)
                 continue
-            found, following = self._search(first, last, query.time_us)
-            # A revision that is dated after a later one may have been written before the time.
-            if following.time_us > ceiling_us + CLOCK_SKEW_US_MAX:
-                answer.misdated_revision = following.revision
             # A revision that is dated before an earlier one may have been written after the time.
             # If the earlier one is dated in the future, it is the one that is wrong.
-            elif any(
+            if not suspect and any(
                 found.time_us + STEP_US_MAX < end.time_us <= now_us
                 for _, end in runs[position + 1 :]
             ):
-                answer.misdated_revision = found.revision
-            else:
-                answer.revision = found.revision
+                suspect = found.revision
+            answer.misdated_revision, answer.revision = suspect, 0 if suspect else found.revision
             return result
-        if runs:
-            answer.oldest_us = runs[-1][0].time_us
+        answer.misdated_revision = suspect
+        answer.oldest_us = runs[-1][0].time_us if runs else 0
+        before = runs[-1][1].run_start - 1 if runs else self._versions.revision
+        moment = self._moment(before)
+        is_dated = moment.revision == before and moment.time_us
+        if before >= self._versions.compacted_revision and not is_dated:
+            answer.undated_revision = before
         return result
 
     def _runs(self) -> Iterator[tuple[Moment, Moment]]:

@@ -188,3 +188,21 @@ def test_time_before_or_after_a_clock_that_was_a_day_ahead_resolves():
     harness = dated(10, 20, 30 + DAY, 40, 50)
     assert [resolve(harness, seconds, 60).revision for seconds in (15, 45, 55)] == [2, 5, 6]
     assert resolve(harness, 35, 60).misdated_revision == 4
+
+
+def test_time_before_a_misdated_run_that_follows_a_compaction_is_not_resolved():
+    harness = dated(1)
+    harness.do(Submission(compact=Compact(revision=2)))
+    for seconds in (DAY, 30):
+        harness.wall_us = at(seconds)
+        harness.put(b"key", b"value")
+    found = resolve(harness, 20, now=40)
+    assert (found.revision, found.misdated_revision) == (0, 3)
+
+
+def test_time_before_all_dated_revisions_names_the_undated_one_unless_compacted():
+    assert resolve(dated(), 1, now=9).undated_revision == 1
+    harness = dated(None, 5, 6)
+    assert resolve(harness, 1, now=9).undated_revision == 2
+    harness.do(Submission(compact=Compact(revision=3)))
+    assert resolve(harness, 1, now=9).undated_revision == 0

@@ -1,0 +1,163 @@
+"""Find the revisions at a wall-clock time, and list past changes. From feature level 6."""
+
+import time
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from kvorum._core.results import HISTORY, TIME
+from kvorum._errors import Compacted, FutureRevision, InvalidRequest, SeveralPartitions
+from kvorum._io.caller import Caller
+from kvorum._operations import as_key, as_whole, range_of
+from kvorum._types import Bytes, Duration, Time
+from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
+from kvorum_proto.times import from_microseconds, parse_time, to_microseconds
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX, TIMELINE_LEVEL
+
+Revisions = dict[int, int]
+"""A revision for each group."""
+
+
+def as_point(value: int | Time, name: str) -> int | datetime:
+    """Validate the argument `name`, which is a revision or a time."""
+    if not isinstance(value, Time):
+        return as_whole(value, name)
+    try:
+        return parse_time(value)
+    except ValueError as error:
+        raise InvalidRequest(f"{name}: {error}") from None
+
+
+def key_or_prefix(key: Bytes | None, prefix: Bytes | None) -> tuple[bytes, bytes]:
+    """Return the `(key, range_end)` of exactly one of `key` and `prefix`."""
+    if (key is None) == (prefix is None):
+        raise InvalidRequest("give either a key or a prefix")
+    return range_of(None, None, prefix) if key is None else (as_key(key), b"")
+
+
+@dataclass(frozen=True, slots=True)
+class Timeline:
+    """The past of one key or range, which is stored in `groups`."""
+
+    caller: Caller
+    key: bytes
+    range_end: bytes
+    groups: Sequence[int]
+    timeout: Duration | None
+
+    @classmethod
+    async def of(
+        cls, caller: Caller, key: bytes, range_end: bytes, timeout: Duration | None, request: str
+    ) -> "Timeline":
+        table = await caller.table(request, timeout)
+        groups = table.groups_of_range(key, range_end) if range_end else (table.group_of(key),)
+        return cls(caller, key, range_end, groups, timeout)
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the cluster records times and authors."""
+        return self.caller.dispatcher.directory.level >= TIMELINE_LEVEL
+
+    def require(self, feature: str) -> None:
+        if not self.is_recorded:
+            raise InvalidRequest(
+                f"{feature} requires feature level {TIMELINE_LEVEL}; upgrade all nodes and run "
+                "'kvorum cluster level'"
+            )
+
+    async def now(self) -> Revisions:
+        """Return the current revisions, which include all committed transactions."""
+        return await self.caller.revisions(self.groups, self.key, self.range_end, self.timeout)
+
+    async def at(self, point: int | datetime) -> Revisions:
+        """Return the revisions at `point`. The revision 0 stands for the latest."""
+        if isinstance(point, int):
+            if point and len(self.groups) > 1:
+                raise SeveralPartitions(
+                    "the range spans several partitions, whose revisions differ, so it cannot be "
+                    "read at one revision: give a time instead, or give its keys a common hash "
+                    "tag (keys with the same text in braces, such as {a}/1 and {a}/2, share a "
+                    "partition)"
+                )
+            return dict.fromkeys(self.groups, point)
+        results = await self.resolve(to_microseconds(point))
+        # Undated revisions precede all dated ones, also those of other groups.
+        is_dated = any(one.revision for one in results.values())
+        found = {g: one.revision or is_dated * one.undated_revision for g, one in results.items()}
+        if not all(found.values()):
+            raise _too_old(point, list(results.values()))
+        return found
+
+    async def resolve(self, time_us: int) -> dict[int, TimeResult]:
+        """Query each group for `time_us`. Fail if a wrong clock could falsify a result."""
+        self.require("reading at a time")
+        query, caller = Query(), self.caller
+        query.time.key, query.time.range_end, query.time.time_us = self.key, self.range_end, time_us
+        routes = map(caller.dispatcher.route, self.groups)
+        sent_us = time.time_ns() // 1000
+        calls = [caller.start_query(route, query, TIME, self.timeout) for route in routes]
+        results = dict(zip(self.groups, await caller.finish_all(calls), strict=True))
+        now_us = time.time_ns() // 1000
+        if time_us > now_us + CLOCK_SKEW_US_MAX:
+            raise FutureRevision(f"{_text(time_us)} is in the future; check the time and its zone")
+        for group, result in results.items():
+            if not sent_us - CLOCK_SKEW_US_MAX <= result.now_us <= now_us + CLOCK_SKEW_US_MAX:
+                raise InvalidRequest(
+                    f"the clock of the leader of partition {group} shows {_text(result.now_us)}, "
+                    f"but this machine's shows {_text(now_us)}; correct the clock, or give a "
+                    "revision instead of a time"
+                )
+            if result.misdated_revision:
+                raise InvalidRequest(
+                    f"the state at {_text(time_us)} is uncertain, because a wrong clock dated "
+                    f"revision {result.misdated_revision} of partition {group}; choose a revision "
+                    "or another time from the history"
+                )
+        return results
+
+    async def changes(
+        self,
+        group: int,
+        *,
+        after: int = 0,
+        limit: int = 0,
+        keys_only: bool = False,
+        transactions_only: bool = False,
+    ) -> AsyncIterator[HistoryEvent]:
+        """Yield the retained changes in `group`, newest first.
+
+        With the revision `after`, yield all later changes or raise `Compacted`.
+        """
+        query, count = Query(), 0
+        request, route = query.history, self.caller.dispatcher.route(group)
+        request.key, request.range_end, request.after_revision = self.key, self.range_end, after
+        request.keys_only, request.transactions_only = keys_only, transactions_only
+        while True:
+            request.limit = limit and limit - count
+            page = await self.caller.query(route, query, HISTORY, self.timeout)
+            if 0 < after < page.compacted_revision:
+                raise Compacted(
+                    f"revision {after} was compacted while it was read", page.compacted_revision
+                )
+            for change in page.changes:
+                yield change
+            count += len(page.changes)
+            if not page.cursor or 0 < limit <= count:
+                return
+            request.cursor = page.cursor
+
+
+def _text(time_us: int) -> str:
+    return from_microseconds(time_us).isoformat()
+
+
+def _too_old(moment: datetime, results: Sequence[TimeResult]) -> Compacted:
+    compacted = [one.oldest_us for one in results if not one.revision and not one.undated_revision]
+    first = min((one.oldest_us for one in results if one.oldest_us), default=0)
+    oldest_us = max(compacted, default=0) or first
+    oldest = f"is {_text(oldest_us)}" if oldest_us else "will be that of the next write"
+    return Compacted(
+        f"{moment.isoformat()} is before the retained history; the oldest available time {oldest} "
+        "(the server options history_age_ms and history_revisions_max limit the history)",
+        0,
+    )

@@ -1,0 +1,185 @@
+"""The methods of `AsyncClient` that return keys to an earlier state."""
+
+import inspect
+import os
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
+from datetime import datetime
+from typing import BinaryIO
+
+from kvorum._errors import (
+    Conflict,
+    DeadlineExceeded,
+    InvalidRequest,
+    RevertConflict,
+    Unavailable,
+)
+from kvorum._io.caller import partly_applied
+from kvorum._kv.key_value import KeyValue
+from kvorum._kv.timeline import Timeline, as_point, key_or_prefix
+from kvorum._transactions.revert_plan import Revert, Row, differences, read_backup
+from kvorum._transactions.snapshots import past, present
+from kvorum._transactions.transactions import Transaction
+from kvorum._types import Bytes, Duration, Item, Time
+
+READ_KEYS_MAX = 64
+"""The keys that are read at a time after a conflict. Their values may be large."""
+
+
+class RevertMethods(KeyValue):
+    """Revert methods of `AsyncClient`."""
+
+    async def revert(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        to: int | Time | None = None,
+        from_backup: str | os.PathLike[str] | BinaryIO | None = None,
+        dry_run: bool = False,
+        timeout: Duration | None = None,
+    ) -> Revert:
+        """Return a key, or all keys with a prefix, to an earlier state.
+
+        Deleted keys are restored, changed keys get their earlier value, and newer keys are deleted.
+        Keys that have or had a lease are skipped. The writes are made by `apply_revert`.
+
+        Args:
+            key: A single key.
+            prefix: Select the keys with this prefix instead. It must not be empty.
+            to: The revision or the time of the earlier state.
+            from_backup: Instead of `to`, the path of a backup, or a backup open for binary reading.
+            dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`.
+            timeout: The deadline for each request, in seconds.
+
+        Returns:
+            The keys that differ, and what is done with each.
+
+        Raises:
+            Compacted: `to` is before the retained history.
+            FutureRevision: `to` is in the future.
+            SeveralPartitions: `to` is a revision and the prefix spans partitions.
+            InvalidRequest: The backup is corrupt, or a wrong clock makes the time uncertain.
+            KeyNotFound: The backup contains none of the selected keys.
+            RevertConflict: Keys were changed during the call.
+
+        Example::
+
+            from datetime import datetime
+
+            await kv.put_many({"app/host": "db1", "app/port": "5432"})
+            before = datetime.now()
+            await kv.delete_range(prefix="app/")
+            assert (await kv.revert(prefix="app/", to=before)).restored == 2
+        """
+        first, range_end = key_or_prefix(key, prefix)
+        if not (key or prefix):
+            raise InvalidRequest("the key or prefix is empty; name the keys to revert")
+        point = None if to is None else as_point(to, "to")
+        if (point is None) == (from_backup is None) or point == 0:
+            raise InvalidRequest("give either from_backup, or a time or positive revision as to")
+        timeline = await Timeline.of(self._caller, first, range_end, timeout, "revert")
+        if from_backup is None:
+            assert point is not None, "checked above"
+            time = point if isinstance(point, datetime) else None
+            wanted = await past(timeline, point)
+        else:
+            with (
+                open(from_backup, "rb")
+                if isinstance(from_backup, str | os.PathLike)
+                else nullcontext(from_backup)
+            ) as file:
+                time, wanted = await read_backup(file, timeline)
+        plan, table = Revert(self._caller, time), await self._caller.table("revert", timeout)
+        await plan._fill(differences(wanted, await present(timeline)), table)
+        if not dry_run:
+            await self.apply_revert(plan, timeout=timeout)
+        return plan
+
+    async def apply_revert(
+        self,
+        plan: Revert,
+        *,
+        progress: Callable[[int], object] | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Make the writes of a revert that was previewed with `dry_run`.
+
+        A key that was changed after the preview is never overwritten. If `plan.atomic` is true,
+        nothing is written then. Otherwise the other keys are written, in several transactions.
+        After any other error, it is safe to call this method or `revert` again.
+
+        Args:
+            plan: The result of `revert`.
+            progress: Called after each transaction with the number of keys reverted so far.
+            timeout: The deadline for each transaction, in seconds.
+
+        Raises:
+            RevertConflict: Keys were changed after the preview.
+            UnknownOutcome: Some of the keys may have been written.
+
+        Example::
+
+            before = await kv.put("color", "red")
+            await kv.put("color", "blue")
+            plan = await kv.revert("color", to=before.revision, dry_run=True)
+            assert plan.changed == 1 and plan.atomic
+            await kv.apply_revert(plan)
+            assert (await kv.get("color")).value == b"red"
+        """
+        await self._caller.table("revert", timeout)
+        if plan._scope != (self._caller.dispatcher.cluster_id, self._caller.name_prefix):
+            raise InvalidRequest("the revert was previewed in another cluster or namespace")
+        conflicts: list[bytes] = []
+        handled = 0
+        for location in plan._batches:
+            rows = list(plan._spool.read([location]))
+            try:
+                conflicts += await self._write_batch(rows, plan.atomic, timeout)
+            except (Unavailable, DeadlineExceeded) as error:
+                if not handled:
+                    raise
+                problem = f"{handled - len(conflicts)} of {plan.writes} keys were reverted"
+                raise partly_applied(problem, error) from error
+            handled += len(rows)
+            if progress is not None and not (conflicts and plan.atomic):
+                reported = progress(handled - len(conflicts))
+                if inspect.isawaitable(reported):
+                    await reported
+        if conflicts:
+            outcome = "nothing was written" if plan.atomic else "all other keys were reverted"
+            raise RevertConflict(
+                f"{len(conflicts)} of the keys changed after the preview, such as "
+                f"{conflicts[0][:60]!r}; {outcome}; review the changes and revert again",
+                tuple(conflicts),
+            )
+
+    async def _write_batch(
+        self, rows: list[Row], is_atomic: bool, timeout: Duration | None
+    ) -> list[bytes]:
+        """Write `rows` in one transaction, and return the keys that have changed instead."""
+        conflicts: list[bytes] = []
+        while rows and not (conflicts and is_atomic):
+            with suppress(Conflict):
+                async with Transaction(self._caller, "2pc", self._caller.seconds(timeout)) as t:
+                    for _, key, value, revision in rows:
+                        t._parts.remember(key, Item(key, b"", 0, revision, 0))
+                        if value is None:
+                            t.delete(key)
+                        else:
+                            t.put(key, value)
+                break
+            unchanged = []
+            for start in range(0, len(rows), READ_KEYS_MAX):
+                step = rows[start : start + READ_KEYS_MAX]
+                items = await self.get_many([row[1] for row in step], timeout=timeout)
+                for row in step:
+                    _, key, value, revision = row
+                    item = items[key]
+                    if (item.mod_revision if item else 0) == revision:
+                        unchanged.append(row)
+                    # An interrupted attempt may have written the key.
+                    elif (item.value if item else None) != value:
+                        conflicts.append(key)
+            rows = unchanged
+        return conflicts

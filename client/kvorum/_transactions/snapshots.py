@@ -1,0 +1,118 @@
+"""Read a range in a state that contains only whole transactions.
+
+The groups of a transaction apply its writes at different moments, so one revision per group (a
+*cut*) can split it. Such a transaction had committed, and is completed by reading its remaining
+keys at later revisions.
+"""
+
+import math
+from collections.abc import AsyncIterator, Iterable
+from datetime import datetime
+
+from kvorum._core.results import GET
+from kvorum._errors import Compacted
+from kvorum._kv.key_value import scan_groups
+from kvorum._kv.timeline import Revisions, Timeline
+from kvorum._types import Item
+from kvorum_proto.command_pb2 import HistoryEvent, Query
+from kvorum_proto.times import to_microseconds
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
+
+Later = dict[bytes, tuple[int, int]]
+"""The group and the revision of each key that must be read after the cut."""
+
+
+async def present(timeline: Timeline) -> AsyncIterator[Item]:
+    """Fix the current state, and return an iterator over its items."""
+    floor = await timeline.now()
+    if len(timeline.groups) == 1:
+        return _items(timeline, floor, {})
+    timeline.require("a revert in several partitions")
+    # `now` waits for committed transactions. Those that the cut splits therefore have no write up
+    # to `floor`, and have been applied completely after the third call.
+    cut = await timeline.now()
+    await timeline.now()
+    return _items(timeline, cut, await _completion(timeline, floor, cut, math.inf))
+
+
+async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]:
+    """Return an iterator over the items at `point`."""
+    cut = await timeline.at(point)
+    if isinstance(point, int) or len(cut) == 1:
+        return _items(timeline, cut, {})
+    await timeline.now()
+    time_us = to_microseconds(point)
+    latest_us, earliest_us = time_us + CLOCK_SKEW_US_MAX, None
+    for group, revision in cut.items():
+        changes = timeline.changes(group, after=revision, keys_only=True, transactions_only=True)
+        async for change in changes:
+            if _started_us(change) <= latest_us:
+                earliest_us = min(earliest_us or time_us, change.author.started_us)
+    if earliest_us is None:
+        return _items(timeline, cut, {})
+    results = await timeline.resolve(earliest_us - CLOCK_SKEW_US_MAX)
+    floor = {group: one.revision or one.undated_revision for group, one in results.items()}
+    if not all(floor.values()):
+        raise Compacted(
+            f"transactions were running at {point.isoformat()}, and some of their writes may have "
+            "been compacted; choose a later time",
+            0,
+        )
+    return _items(timeline, cut, await _completion(timeline, floor, cut, latest_us))
+
+
+def _started_us(change: HistoryEvent) -> int:
+    started_us = change.author.started_us or change.time_us
+    # A transaction that started after its own write was dated by a wrong clock.
+    return 0 if started_us > change.time_us + CLOCK_SKEW_US_MAX else started_us
+
+
+async def _completion(
+    timeline: Timeline, floor: Revisions, cut: Revisions, latest_us: float
+) -> Later:
+    """Return the writes that complete the transactions that `cut` splits.
+
+    These transactions have no write up to `floor`, and have started by `latest_us`.
+    """
+    included: set[object] = set()
+    writes: list[tuple[object, bytes, tuple[int, int]]] = []
+    for group, revision in floor.items():
+        async for change in timeline.changes(group, after=revision, keys_only=True):
+            position = group, change.item.mod_revision
+            if change.item.mod_revision <= cut[group]:
+                included.add(change.author.transaction)
+            elif _started_us(change) <= latest_us:
+                writes.append((change.author.transaction or position, change.item.key, position))
+    while True:
+        count, later = len(included), Later()
+        for transaction, key, position in writes:
+            # An included write may depend on the earlier writes to its key, so they count too.
+            if transaction in included or key in later:
+                included.add(transaction)
+                later.setdefault(key, position)
+        if len(included) == count:
+            return later
+
+
+async def _items(timeline: Timeline, cut: Revisions, later: Later) -> AsyncIterator[Item]:
+    caller, timeout, query = timeline.caller, timeline.timeout, Query()
+    query.range.key, query.range.range_end = timeline.key, timeline.range_end
+    keys = sorted(later, reverse=True)
+
+    async def read_next() -> Iterable[Item]:
+        get = Query()
+        get.get.key = key = keys.pop()
+        group, get.get.revision = later[key]
+        item = await caller.query(caller.dispatcher.route(group), get, GET, timeout)
+        return () if item is None else (item,)
+
+    async for page in scan_groups(caller, query, cut, 0, timeout):
+        for item in page:
+            while keys and keys[-1] <= item.key:
+                for completed in await read_next():
+                    yield completed
+            if item.key not in later:
+                yield item
+    while keys:
+        for completed in await read_next():
+            yield completed
