@@ -370,6 +370,12 @@ class Config:
     log_tail_entries: int = _option(
         1000, "Entries kept for slow followers when the log is compacted.", 0
     )
+    log_retention_bytes: int = _option(
+        GIB,
+        "Disk space for compacted log entries that a lagging follower needs; a follower that "
+        "misses more gets a snapshot.",
+        0,
+    )
     segment_bytes: int = _option(16 * MIB, "Size of a write-ahead-log segment.", 4 * KIB)
     claim_idle_ms: int = _option(
         50,
@@ -383,7 +389,9 @@ class Config:
         300_000, "Maximum time between checkpoints while there are writes.", 1
     )
     snapshot_chunk_bytes: int = _option(256 * KIB, "Size of a snapshot chunk.", 1)
-    snapshot_window: int = _option(4, "Maximum chunks of a snapshot in flight.", 1)
+    snapshot_window: int = _option(
+        4, "Maximum snapshot chunks, or messages of compacted entries, in flight.", 1
+    )
     snapshot_bytes_per_second: int = _option(
         64 * MIB,
         "Total rate at which a node sends snapshots to new replicas; exceeded if a replica could "

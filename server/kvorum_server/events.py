@@ -20,7 +20,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.auditor import AuditRecord
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.storage.record import Record
-from kvorum_server.types import DiskRead, Envelope, GroupId, NodeId, ReplicaId
+from kvorum_server.types import DiskRead, Envelope, GroupId, LogRead, NodeId, ReplicaId
 
 # --- Events ---
 
@@ -34,6 +34,8 @@ class Ticked:
     """Whether the engine holds too many unflushed rows in memory."""
     volume_bytes: int = 0
     """The total size of the file system that holds the data directory, or 0 if unknown."""
+    retained_bytes: int = 0
+    """The size of the log segments that are retained for lagging followers."""
 
 
 @dataclass(slots=True)
@@ -167,6 +169,13 @@ class Flushed:
 
 
 @dataclass(frozen=True, slots=True)
+class EntriesRead:
+    """A thread has completed ``read``."""
+
+    read: LogRead
+
+
+@dataclass(frozen=True, slots=True)
 class RowsRead:
     """Threads have completed ``read``. ``rows`` has one element for each of its keys."""
 
@@ -244,6 +253,7 @@ Event = (
     | Appended
     | Flushed
     | RowsRead
+    | EntriesRead
     | Bootstrapped
     | JoinRequested
     | TransferRequested
@@ -375,6 +385,9 @@ class Effects:
         the ``ReplicaManager``.
         """
         self.reads: list[DiskRead] = []
+        self.log_reads: list[LogRead] = []
+        self.retain_after: dict[GroupId, int] | None = None
+        """A new value for ``RetainedSegments.needed_after``, to be set before ``append``."""
         self.transitions: list[Transition] = []
         self.served: list[Served] = []
         self.audit_records: list[AuditRecord] = []

@@ -673,6 +673,21 @@ class OperatorLog(Protocol):
         ...
 
 
+class LogRead:
+    """A request for the compacted entries from `first` to at most `last`.
+
+    It returns those that one segment holds, or none if they are unavailable.
+    """
+
+    def __init__(self, group: GroupId, replica: ReplicaId, first: int, last: int) -> None:
+        self.group = group
+        self.replica = replica
+        self.first = first
+        self.last = last
+        self.entries: list[Entry] = []
+        self.is_complete = False
+
+
 class DiskRead:
     """Rows of a group that threads must read. ``rows`` is None until the event ``RowsRead``."""
 

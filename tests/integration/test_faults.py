@@ -167,10 +167,12 @@ async def test_acknowledged_writes_survive_killing_all_nodes(
 
 @each_protocol
 @pytest.mark.essential
-async def test_follower_behind_the_compacted_log_receives_a_snapshot(
-    consensus: str, tmp_path: Path
+@pytest.mark.parametrize("retention", ["0", "1MiB"])
+async def test_follower_behind_the_compacted_log_gets_retained_entries_or_a_snapshot(
+    consensus: str, retention: str, tmp_path: Path
 ) -> None:
     small = ["--checkpoint-entries", "50", "--log-tail-entries", "5", "--consensus", consensus]
+    small += ["--log-retention-bytes", retention, "--segment-bytes", "16KiB"]
 
     async with running_cluster(tmp_path, options=small) as cluster:
         leader = await cluster.leader()
@@ -187,7 +189,7 @@ async def test_follower_behind_the_compacted_log_receives_a_snapshot(
             await eventually(cut, "the leader has compacted its log")
             behind.start()
             await cluster.caught_up()
-            assert "snapshot installed" in behind.log
+            assert ("snapshot installed" in behind.log) == (retention == "0")
         async with AsyncClient(behind.address) as direct_client:
             stale = [item async for item in direct_client.scan(prefix="missed/", max_staleness=60)]
             assert len(stale) == 100

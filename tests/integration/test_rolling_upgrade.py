@@ -229,7 +229,8 @@ class Operator:
     async def start(self, node: NodeProcess, modules: Path | None) -> None:
         """Start `node` with `modules` (None for the current code), and wait until it is healthy."""
         node.modules = modules
-        node.start(*([] if modules else ["--peer-transport", self.cluster.transport]))
+        options = ["--peer-transport", self.cluster.transport, "--log-retention-bytes", "0"]
+        node.start(*([] if modules else options))
 
         async def responds() -> bool:
             assert node.running, node.log[-2000:]

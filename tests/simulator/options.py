@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, TypeVar
 
-from kvorum_server.config import KIB, Config
+from kvorum_server.config import GIB, KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from kvorum_server.types import FEATURE_LEVEL
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
@@ -364,7 +364,10 @@ def _draw_base_options(seed: int) -> Options:
         replicas=1,
         zones=0,
         weight_max=1,
-        config=_draw_config(generator),
+        config=replace(
+            _draw_config(generator),
+            log_retention_bytes=random.Random(f"retention {seed}").choice((0, 0, 8 * KIB, GIB)),
+        ),
         write_quorum=random.Random(f"write quorum {seed}").choice((0, 0, 2, 3, 4)),
         delay_min=span(20, 200),
         delay_mean=sometimes(0.2, span(5, 40) * MILLISECOND, span(50, 2000)),

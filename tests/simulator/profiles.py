@@ -243,10 +243,17 @@ def frequent_snapshots(options: Options) -> Options:
         base.config,
         checkpoint_entries=3,
         log_tail_entries=0,
+        log_retention_bytes=0,
         snapshot_chunk_bytes=200,
         snapshot_window=2,
     )
     return replace(base, config=config, flush_mean=5 * MILLISECOND, reads=0.1)
+
+
+def retained_log(options: Options) -> Options:
+    """Make a briefly absent node catch up from the leader's compacted log segments."""
+    base = frequent_snapshots(options)
+    return replace(base, config=replace(base.config, log_retention_bytes=MIB, segment_bytes=4096))
 
 
 def long_absences(options: Options) -> Options:
@@ -599,6 +606,7 @@ PROFILES = (
     rolling_restarts,
     frequent_checkpoints,
     frequent_snapshots,
+    retained_log,
     long_absences,
     late_messages,
     late_votes,

@@ -11,7 +11,7 @@ import pytest
 
 from tests.simulator.__main__ import main
 from tests.simulator.options import draw_options
-from tests.simulator.profiles import changing_replicas
+from tests.simulator.profiles import changing_replicas, paxos, retained_log
 from tests.simulator.scenarios.registry import run_scenario
 from tests.simulator.selection import selected
 from tests.simulator.simulation import Simulation, replay_command, report_on, run_seed
@@ -109,3 +109,11 @@ def test_changing_the_number_of_replicas_violates_no_invariant() -> None:
     ):
         assert not report.failure, report.details
         assert report.facts["operator: replicas"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", [lambda options: options, paxos], ids=["raft", "paxos"])
+def test_catching_up_from_the_disk_violates_no_invariant(protocol) -> None:
+    report = run_seed(1, profile=lambda options: protocol(retained_log(options)))
+    assert not report.failure, report.details
+    assert report.facts["log segments read for followers"]

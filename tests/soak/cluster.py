@@ -25,6 +25,7 @@ OPTIONS = (
     *("--history-age-ms", "30000", "--session-idle-ms", "30000"),
     *("--request-id-retention-ms", "30000", "--transaction-outcome-retention-ms", "30000"),
     *("--state-hash-interval-ms", "30000", "--log-tail-entries", "200"),
+    *("--log-retention-bytes", "2MiB"),
     *("--checkpoint-bytes", "256KiB", "--segment-bytes", "256KiB", "--log-bytes-max", "4MiB"),
     *("--memtable-bytes", "1MiB", "--row-cache-bytes", "1MiB", "--block-cache-bytes", "1MiB"),
 )

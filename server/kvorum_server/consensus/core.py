@@ -412,6 +412,11 @@ class ConsensusCore:
             self.state.on_state_restored()
         return True
 
+    def withholds_from(self, target: ReplicaId) -> bool:
+        """Return whether this leader sends no entries to `target`, because that disk is full."""
+        state = self.state
+        return isinstance(state, Leader) and state.withholds_from(state.followers[target])
+
     def snapshot_failed(self, target: ReplicaId) -> None:
         """Record that a snapshot transfer to `target` failed, and probe that replica again."""
         if isinstance(self.state, Leader):

@@ -370,14 +370,18 @@ class Leader:
         There must be new entries, or its log position must need probing. The limit on requests in
         flight must also allow it.
         """
-        # Send nothing to a replica with a full disk while the others can commit without it. Its
-        # remaining space is reserved for operations that free space.
-        if progress.disk_full and self.health.quorum_has_space():
+        if self.withholds_from(progress):
             return False
         has_new_entries = progress.next_index <= self._last_sendable_index(progress)
         return progress.may_send(self.core.config.append_inflight_max) and (
             has_new_entries or progress.state is ProgressState.PROBE
         )
+
+    def withholds_from(self, progress: Progress) -> bool:
+        """Return whether the follower has a full disk, and the others can commit without it. Its
+        remaining space is reserved for operations that free space.
+        """
+        return progress.disk_full and self.health.quorum_has_space()
 
     def _last_sendable_index(self, progress: Progress) -> int:
         """Return the highest log index that the leader may send to a follower now. `progress` is

@@ -19,7 +19,8 @@ class ProgressState(enum.Enum):
     *REPLICATE*: the position is known. Requests are pipelined: ``next_index`` runs ahead of the
     responses, with at most ``append_inflight_max`` requests in flight.
 
-    *SNAPSHOT*: no entries can be sent until the snapshot is installed.
+    *SNAPSHOT*: the follower needs compacted entries. The replica sends them from the disk, or sends
+    a snapshot.
     """
 
     PROBE = "probe"

@@ -21,6 +21,7 @@ from kvorum_server.events import (
     DiscardRequested,
     Disconnected,
     Effects,
+    EntriesRead,
     Event,
     Flushed,
     JoinRequested,
@@ -103,6 +104,7 @@ class ReplicaManager:
         self._plaintext_peers = PlaintextPeers()
         self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
         self._now = 0
+        self._retention_is_stale = False
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._active: dict[GroupId, Replica] = {}
         self._overlay, self._clock = Overlay(engine), engine.clock
@@ -395,6 +397,7 @@ class ReplicaManager:
             case Flushed():
                 self._activate_all()
                 self.checkpoints.done(event.flush, outbox)
+                self._retention_is_stale = True
             case Bootstrapped():
                 self._bootstrap(event.bootstrap, outbox)
                 self._activate_all()
@@ -408,6 +411,10 @@ class ReplicaManager:
         match event:
             case RowsRead():
                 event.read.rows = event.rows
+                if event.read.group in self.replicas:
+                    self._activate(self.replicas[event.read.group])
+            case EntriesRead():
+                event.read.is_complete = True
                 if event.read.group in self.replicas:
                     self._activate(self.replicas[event.read.group])
             case TransferRequested():
@@ -537,6 +544,13 @@ class ReplicaManager:
         self.checkpoints.count(outbox.records)
         effects.flush = self.checkpoints.begin()
         outbox.into(effects)
+        if self._retention_is_stale:
+            self._retention_is_stale = False
+            effects.retain_after = {
+                group: min(indexes)
+                for group, replica in self.replicas.items()
+                if (indexes := replica.transfers.catch_ups.needed_after())
+            }
         effects.audit_records = self._auditor.take()
         return effects
 
@@ -550,6 +564,9 @@ class ReplicaManager:
             self.disk_full = True
         elif free_bytes >= resume:
             self.disk_full = False
+        # Retained segments use at most half of the space that would be spare without them.
+        retention_bytes = min(self.config.log_retention_bytes, max(0, free_bytes - resume))
+        self._retention_is_stale = True
         if self.quota.check(self._now):
             self.checkpoints.after_flush(lambda _: None)
         self._replicas.ticks += 1
@@ -562,6 +579,7 @@ class ReplicaManager:
         for replica in self.replicas.values():
             replica.transfers.sharers = sending
             replica.transfers.engine_is_behind = tick.engine_is_behind
+            replica.transfers.retains_too_much = tick.retained_bytes > retention_bytes
             replica.requests.stopping = self.stopping
             # Followers authorize reads with their own catalog, so it must not lag by a tick.
             is_catalog = replica.group == CATALOG_GROUP
@@ -628,6 +646,7 @@ class ReplicaManager:
         """
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
+        replica.transfers.catch_ups.produce(outbox)
         if not replica.state_check.lacks_majority:
             replica.transfers.produce(outbox)
         receiver = replica.transfers.arrived()

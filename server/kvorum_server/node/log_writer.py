@@ -43,6 +43,7 @@ class LogWriter:
         self._is_syncing = False
         self._was_busy = self._has_claimed = False
         self._busy_at = 0.0
+        self._between_syncs: list[Callable[[], None]] = []
         self.durable = 0
         """The number of the newest durable write."""
         self.has_reserve = True
@@ -56,6 +57,13 @@ class LogWriter:
         if not self._is_syncing:
             self._write()
 
+    def between_syncs(self, action: Callable[[], None]) -> None:
+        """Run `action` as soon as no sync is using the log."""
+        if self._is_syncing:
+            self._between_syncs.append(action)
+        else:
+            action()
+
     def tick(self, now: float) -> None:
         """Do the periodic work of the write-ahead log. Retry appends that failed because the disk
         was full. If the log is idle, append a record of how far the log has been synced to disk.
@@ -67,7 +75,9 @@ class LogWriter:
             self._was_busy, self._busy_at = False, now
         if self._is_syncing:
             return
-        if self._writes:
+        if self._wal.retained.unneeded():
+            self._sync(None)  # first, because a waiting write may need the space
+        elif self._writes:
             self._write()
         elif not self._wal.reserve_ok:
             self._sync(None)
@@ -115,5 +125,7 @@ class LogWriter:
         if newest is not None:
             self.durable = newest
             self._appended(newest)
+        while self._between_syncs:
+            self._between_syncs.pop()()
         if self._writes:
             self._write()

@@ -16,7 +16,7 @@ import gc
 import secrets
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from importlib import metadata
 from pathlib import Path
@@ -65,7 +65,7 @@ from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import open_directory, record_corruption
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
-from kvorum_server.node.worker import Readers, Worker
+from kvorum_server.node.worker import Readers, Worker, run_steps
 from kvorum_server.peers.peer_connections import PeerConnections
 from kvorum_server.storage.data_directory import DirectoryMonitor, OpenLog, must_join
 from kvorum_server.storage.errors import StorageError
@@ -151,6 +151,8 @@ class Node:
             resources.callback(self._sync_worker.stop)
             self._readers = Readers(engine.get_many, self._fail)
             resources.callback(self._readers.stop)
+            self._log_read_worker = Worker("log read", self._fail)
+            resources.callback(self._log_read_worker.stop)
             self._peers = PeerConnections(self._fail, self.config.peer_transport, self._dialler)
             self.core = NodeCore(
                 config=self.config,
@@ -612,6 +614,10 @@ class Node:
     def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
         """Read the rows `keys` in background threads, then call `done` with them."""
         self._readers.read(keys, done)
+
+    def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
+        """Exhaust `steps` in a background thread, then call `done()`."""
+        self._log_read_worker.submit(partial(run_steps, steps), done)
 
     def dial(self, address: str) -> None:
         """Connect to the peer at `address` in the background, and reconnect after a disconnect."""

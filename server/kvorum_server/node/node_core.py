@@ -21,6 +21,7 @@ from kvorum_server.events import (
     Appended,
     Bootstrapped,
     Effects,
+    EntriesRead,
     Event,
     Flushed,
     RowsRead,
@@ -30,6 +31,7 @@ from kvorum_server.events import (
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.leaderless import LeaderlessGroups
 from kvorum_server.node.local_member import LocalMember
+from kvorum_server.node.log_reads import LogReads
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.node.startup_checks import address_warning
 from kvorum_server.node.tick_clock import TickClock
@@ -97,6 +99,10 @@ class Driver(Protocol):
         """Read the rows `keys` from the storage engine in threads, then call `done` with them."""
         ...
 
+    def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
+        """Exhaust `steps` in a thread, then call `done`."""
+        ...
+
     def dial(self, address: str) -> None:
         """Connect to the peer at `address`, and reconnect whenever the stream ends. The
         ``Dialling`` class decides when to retry.
@@ -160,6 +166,9 @@ class NodeCore:
             disk_full=lambda reason, waiting: log.error(
                 "disk full", reason=reason, waiting=waiting
             ),
+        )
+        self._log_reads = LogReads(
+            wal, self.log_writer, driver.read_log, lambda read: self.post(EntriesRead(read)), log
         )
         self.peers = PeerStreams(
             config=config,
@@ -247,6 +256,8 @@ class NodeCore:
         for peer, envelopes in effects.messages.items():
             yield "a frame leaves"
             self.peers.send(peer, envelopes)
+        if effects.retain_after is not None:
+            self.wal.retained.needed_after = effects.retain_after
         if effects.append is not None:
             yield "a write is appended"
             self.log_writer.put(effects.append)
@@ -262,6 +273,8 @@ class NodeCore:
             self._flush_if_it_fits()
         for read in effects.reads:
             self._read(read)
+        if effects.log_reads:
+            self._log_reads.add(effects.log_reads)
         for transition in effects.transitions:
             self._hello_is_stale = True
             self._log.info(
@@ -327,7 +340,8 @@ class NodeCore:
         self._run_periodic_checks(now)
         if counts:
             free_bytes = self._usable_bytes if self.log_writer.has_reserve else 0
-            self.post(Ticked(free_bytes, self.sessions.engine_is_behind, self._volume_bytes))
+            is_behind, retained_bytes = self.sessions.engine_is_behind, self.wal.retained.size_bytes
+            self.post(Ticked(free_bytes, is_behind, self._volume_bytes, retained_bytes))
         else:
             self._log.warning("stood still", seconds=round(self.tick_clock.lag_seconds, 3))
         self._wake_when_due()

@@ -9,11 +9,18 @@ the node.
 import asyncio
 import queue
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from functools import partial
 
 READ_THREADS = 8
 THREAD_KEYS_MIN = 16
+
+
+def run_steps(steps: Iterator[None]) -> None:
+    """Exhaust `steps`, and let the event loop take the GIL after each."""
+    for _ in steps:
+        time.sleep(0)
 
 
 class Worker:

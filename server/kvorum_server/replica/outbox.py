@@ -21,6 +21,7 @@ from kvorum_server.types import (
     GroupId,
     HeartbeatRequest,
     HeartbeatResponse,
+    LogRead,
     Message,
     NodeId,
     PreVoteRequest,
@@ -146,6 +147,7 @@ class Outbox:
         self.messages: dict[NodeId, list[Envelope]] = {}
         self.records: list[Record] = []
         self.reads: list[DiskRead] = []
+        self.log_reads: list[LogRead] = []
         self.held: list[SendAfterSync] = []
         self.replies: dict[tuple[int, GroupId], Reply] = {}
         self.watchers: dict[int, Watched] = {}
@@ -221,5 +223,6 @@ class Outbox:
         effects.watched.extend(self.watchers.values())
         effects.transitions.extend(self.transitions)
         effects.reads = self.reads
+        effects.log_reads = self.log_reads
         effects.served = self.served.take()
         effects.refusals = self.refusals

@@ -177,6 +177,8 @@ class Replica(ReplicaBase):
         match message:
             case AppendRequest() | AppendResponse() | HeartbeatRequest() | HeartbeatResponse():
                 self.consensus.step(source, message)  # the most common messages
+                if isinstance(message, AppendResponse) and not message.accepted:
+                    self.transfers.catch_ups.rejected(source, message)
             case ReadIndexRequest() | ReadIndexResponse():
                 self.consensus.step(source, message)
             case SnapshotChunk():
@@ -362,9 +364,6 @@ class Replica(ReplicaBase):
             self.applied_configuration = Configuration.decode(entry.payload)
             self.applied_configuration_index = entry.index
         self.applied = (entry.index, entry.term)
-        if entry.index in self._skipped:
-            self.transfers.forget_tail()  # a follower unaware of the skip would apply the entry
-        self.transfers.keep(entry)
         self.state_check.applied(entry, hash_due=self.machine.hash_due)
         self.consensus.applied(entry.index)
         return len(results)
@@ -455,6 +454,10 @@ class Replica(ReplicaBase):
         self.checkpoint_index = max(self.checkpoint_index, checkpoint_index)
         if index <= self.log_start:
             return
+        self.transfers.catch_ups.before_compaction(index)
+        for skipped in self._skipped:
+            if skipped <= index:
+                self.transfers.catch_ups.give_up_before(skipped)
         start = self.consensus.compact(index)
         self.log_start = start.index
         outbox.records.append(

@@ -4,14 +4,12 @@ The chunk protocol is in ``snapshot_stream.py``.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from kvorum_server.config import Config
 from kvorum_server.replica.base import ReplicaBase
-from kvorum_server.replica.log_tail import LogTail
+from kvorum_server.replica.catch_up import CatchUps
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.snapshot_stream import (
-    RESEND_TICKS,
     SnapshotReceiver,
     SnapshotSender,
     size_of,
@@ -19,8 +17,6 @@ from kvorum_server.replica.snapshot_stream import (
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import (
-    AppendRequest,
-    Entry,
     NodeId,
     ReplicaId,
     SnapshotChunk,
@@ -46,38 +42,6 @@ machine data.
 """
 
 
-@dataclass(slots=True)
-class CatchUp:
-    """The leader's record of a follower that has installed a snapshot and still needs the log
-    entries after that snapshot. ``matched`` is the last log index that the follower has
-    acknowledged.
-    """
-
-    # The leader reads these entries from its LogTail and sends one AppendRequest at a time. This
-    # ends when the leader's in-memory log has the follower's next entry, or on a timeout.
-    matched: int
-    is_due: bool = True
-    idle_ticks: int = 0
-
-    def move_to(self, matched: int) -> None:
-        """Record that the follower has acknowledged all log entries up to the index `matched`. If
-        the index has increased, schedule sending the next entries and reset the timeout.
-        """
-        if matched > self.matched:
-            self.matched, self.is_due, self.idle_ticks = matched, True, 0
-
-    def tick(self, timeout_ticks: int) -> bool:
-        """Count a timer tick in which the follower acknowledged no new log entries, and
-        periodically schedule a resend.
-
-        Return False if the follower has made no progress for `timeout_ticks` ticks. The caller
-        should then stop sending it entries.
-        """
-        self.idle_ticks += 1
-        self.is_due |= self.idle_ticks % RESEND_TICKS == 0
-        return self.idle_ticks < timeout_ticks
-
-
 class SnapshotTransfers:
     """Sends and receives the snapshots of one replica. The callbacks ``new_transfer`` and
     ``new_space`` return a transfer id and a storage key prefix number, each unique on this node.
@@ -99,16 +63,7 @@ class SnapshotTransfers:
         self._new_space = new_space
         self._senders: dict[ReplicaId, SnapshotSender] = {}
         self._wanted: set[ReplicaId] = set()
-        self._catching_up: dict[ReplicaId, CatchUp] = {}
-        self._tail: LogTail | None = None
-        self._tail_ticks = 0
-        """The number of timer ticks until the leader may delete its ``LogTail``, the temporary copy
-        of log entries that followers need after a snapshot.
-        """
-        self._catch_up_timeout_ticks = config.snapshot_timeout_ticks
-        """The number of timer ticks after which the leader stops sending log entries to a follower
-        that has installed a snapshot but makes no further progress. All followers share this value.
-        """
+        self.catch_ups = CatchUps(replica, config)
         self.rebuilding: set[ReplicaId] = set()
         """Followers that still have their Raft log, but need a snapshot because they lost their
         state machine data.
@@ -118,6 +73,8 @@ class SnapshotTransfers:
         """The number of groups on this node that are sending snapshots."""
         self.engine_is_behind = False
         """Whether the storage engine has too many rows that await a flush or a compaction."""
+        self.retains_too_much = False
+        """Whether the node's retained log segments exceed their budget."""
         self._budget = 0
         """Bytes that may be sent before the next tick. Negative if a chunk exceeded the budget."""
         self.receiver: SnapshotReceiver | None = None
@@ -129,18 +86,12 @@ class SnapshotTransfers:
         """Schedule sending a snapshot to the follower `target`, which needs log entries that the
         leader has already compacted. Do nothing if a snapshot is still being sent to `target`.
 
-        If the leader has kept a separate copy of the compacted entries, send those entries instead
-        of a snapshot.
+        If the compacted entries are still on disk, send them instead of a snapshot.
         """
         # Close completed transfers before checking `_senders`, because a follower that has just
         # installed a snapshot may already need a newer one.
         self._finish_installed_transfers()
-        if target in self._senders:
-            return
-        matched = self._replica.consensus.status().matched.get(target, 0)
-        if self._tail is not None and self._tail.has_entry_after(matched):
-            self._catching_up.setdefault(target, CatchUp(matched)).move_to(matched)
-        else:
+        if target not in self._senders and not self.catch_ups.begin(target):
             self._wanted.add(target)
 
     def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
@@ -165,12 +116,7 @@ class SnapshotTransfers:
         matched = self._replica.consensus.status().matched
         for target, sender in list(self._senders.items()):
             if target not in self.rebuilding and matched.get(target, 0) >= sender.meta.index:
-                self._keep_tail_after(sender)
                 self._end(target)
-
-    def _keep_tail_after(self, completed: SnapshotSender) -> None:
-        # Reuse the timeout of the completed transfer, which grows with the snapshot's size.
-        self._tail_ticks = self._catch_up_timeout_ticks = completed.timeout_ticks
 
     def _end(self, target: ReplicaId) -> None:
         self._senders.pop(target).close()
@@ -185,10 +131,8 @@ class SnapshotTransfers:
         """
         replica = self._replica
         assert len(self._overlay) == 0
-        if self._wanted and self._tail is None:
-            self._tail = LogTail(self._overlay, self._new_space(), replica.applied)
         for target in sorted(self._wanted):
-            self._catching_up.pop(target, None)
+            self.catch_ups.snapshot_started(target)
             self._senders[target] = SnapshotSender(
                 transfer=self._new_transfer(),
                 meta=replica.meta(),
@@ -197,10 +141,6 @@ class SnapshotTransfers:
                 config=self._config,
             )
         self._wanted.clear()
-        for target, catch_up in self._catching_up.items():
-            if catch_up.is_due:
-                catch_up.is_due = False
-                self._send_tail(target, catch_up.matched, outbox)
         for target, sender in self._senders.items():
             for _ in range(CHUNKS_PER_TURN):
                 if not sender.can_produce or self._budget <= 0:
@@ -209,44 +149,15 @@ class SnapshotTransfers:
                 self._budget -= size_of(chunk.rows)
                 replica.send(target, chunk, outbox)
 
-    def _send_tail(self, target: ReplicaId, matched: int, outbox: Outbox) -> None:
-        """Send the follower `target` the next log entries after the index `matched`.
-
-        The entries come from ``LogTail``, which keeps copies of entries that the leader may already
-        have compacted out of its Raft log.
-        """
-        assert self._tail is not None, "catching up requires the tail"
-        term, entries = self._tail.after(matched, self._config.append_bytes_max)
-        consensus = self._replica.consensus
-        commit = consensus.status().commit
-        request = AppendRequest(consensus.term, matched, term, entries, commit)
-        self._replica.send(target, request, outbox)
-
-    def keep(self, entry: Entry) -> None:
-        """Append an applied log entry to the temporary on-disk copy of the log, from which
-        followers catch up after installing a snapshot. Do nothing if no such copy is being kept.
-        """
-        if self._tail is not None:
-            self._tail.add(entry)
-
     def needed_from(self) -> int | None:
         """Return the highest index up to which the leader can compact its log without dropping
         entries that a follower needs after its snapshot. Return None if no follower is receiving a
         snapshot or catching up after one.
         """
         # If the in-memory log exceeds its size limit, the caller compacts past this index anyway.
-        # Followers then get the entries from LogTail, which keeps a separate copy on disk.
+        # Followers then get the entries from the disk.
         snapshots = [sender.meta.index for sender in self._senders.values()]
-        return min(snapshots + [one.matched for one in self._catching_up.values()], default=None)
-
-    def forget_tail(self) -> None:
-        """Discard the extra copy of log entries that the leader kept so that followers could catch
-        up after installing a snapshot. The Raft log itself is not changed.
-        """
-        if self._tail is not None:
-            self._abandoned_spaces.append(self._tail.space)
-            self._tail = None
-        self._tail_ticks = 0
+        return min(snapshots + self.catch_ups.needed_after(is_sending=True), default=None)
 
     def _refill_budget(self) -> None:
         """Set the number of snapshot bytes that this replica may send during the next timer tick.
@@ -292,7 +203,6 @@ class SnapshotTransfers:
             self._give_up(source)
         elif source in self.rebuilding and sender.finished:
             # Probe the follower again, because its log may have fallen behind meanwhile.
-            self._keep_tail_after(sender)
             self._give_up(source)
 
     def _give_up(self, target: ReplicaId) -> None:
@@ -305,9 +215,8 @@ class SnapshotTransfers:
             sender.close()
         self._senders.clear()
         self._wanted.clear()
-        self._catching_up.clear()
+        self.catch_ups.clear()
         self.rebuilding.clear()
-        self.forget_tail()
 
     # --- Receiving ---
 
@@ -424,14 +333,13 @@ class SnapshotTransfers:
         """Whether this replica has any of the following snapshot work left:
 
         - Sending or receiving a snapshot.
-        - Keeping the log entries that a follower needs after it installs a snapshot.
+        - Sending compacted entries from the disk.
         - Deleting stored rows that a snapshot transfer no longer uses.
         """
         return bool(
             self._senders
             or self._wanted
-            or self._catching_up
-            or self._tail is not None
+            or self.catch_ups.is_sending
             or self.receiver
             or self._abandoned_spaces
         )
@@ -453,38 +361,10 @@ class SnapshotTransfers:
             for target, sender in list(self._senders.items()):
                 # After `snapshot_timeout_ticks` without progress, the leader probes the follower
                 # again and sends a new snapshot if necessary.
+                self.catch_ups.snapshot_continues(target, sender.timeout_ticks)
                 if not sender.tick():
                     self._give_up(target)
-        if self._tail is not None:
-            self._tick_tail()
+        self.catch_ups.tick(is_over_budget=self.retains_too_much)
         receiver = self.receiver
         if receiver is not None and not receiver.tick(self._config.snapshot_timeout_ticks):
             self.abandon()
-
-    def _tick_tail(self) -> None:
-        """Handle a timer tick for ``LogTail``, an on-disk copy of compacted log entries from which
-        followers catch up after a snapshot.
-
-        A follower stops using the copy when the in-memory log has its next entry, or when it has
-        made no progress for too long. The copy is discarded when no follower has used it recently,
-        or when the disk is full.
-        """
-        replica = self._replica
-        for target, catch_up in list(self._catching_up.items()):
-            if catch_up.matched >= replica.log_start:
-                del self._catching_up[target]
-                self._tail_ticks = self._catch_up_timeout_ticks
-            elif not catch_up.tick(self._catch_up_timeout_ticks):
-                del self._catching_up[target]
-                replica.consensus.snapshot_failed(target)
-        if replica.disk_full:
-            for target in self._catching_up:
-                replica.consensus.snapshot_failed(target)
-            self._catching_up.clear()
-        # A follower that has just reached the in-memory log is still far behind, and the next
-        # checkpoint may compact the entries that it needs. Without the tail, it would need another
-        # snapshot.
-        self._tail_ticks = max(0, self._tail_ticks - 1)
-        is_needed = self._senders or self._wanted or self._catching_up or self._tail_ticks
-        if replica.disk_full or not is_needed:
-            self.forget_tail()

@@ -388,10 +388,12 @@ class LiveEntries:
     ({5: (1, 3)}, {5: (4, 6)})
     """
 
-    __slots__ = ("_segments",)
+    __slots__ = ("_segments", "ends")
 
     def __init__(self) -> None:
         self._segments: dict[int, dict[GroupId, tuple[int, int]]] = {}
+        self.ends: dict[int, int] = {}
+        """The offset at which each segment's writes end. Outdated for the newest segment."""
 
     def begin(self, segment: int) -> None:
         """Start tracking the new write-ahead log file with the number `segment`. Log entries
@@ -403,6 +405,7 @@ class LiveEntries:
     def forget(self, segment: int) -> None:
         """Stop tracking the write-ahead log file with the number `segment`, which was deleted."""
         del self._segments[segment]
+        self.ends.pop(segment, None)
 
     def track(self, record: Record, state: LogState) -> None:
         """Update this index of which write-ahead log file holds which Raft entries. Call this for
@@ -458,6 +461,18 @@ class LiveEntries:
         that were copied to a newer file.
         """
         return dict(self._segments[segment])
+
+    def range_of(self, segment: int, group: GroupId) -> tuple[int, int]:
+        """Return the first and last index of `group` in `segment`, or (0, 0)."""
+        return self._segments[segment].get(group, (0, 0))
+
+    def segment_of(self, group: GroupId, index: int) -> int:
+        """Return the number of the segment that holds the entry `index` of `group`, or 0."""
+        for segment in self._segments:
+            lowest, highest = self.range_of(segment, group)
+            if lowest <= index <= highest:
+                return segment
+        return 0
 
     def needed_by(self, segment: int, state: LogState) -> frozenset[GroupId]:
         """Return the groups that still need the write-ahead log segment `segment`, because it holds

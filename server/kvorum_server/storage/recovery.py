@@ -285,6 +285,7 @@ class LogReader:
             offset = write.end
             self.writes += 1
         self.end = Position(number, offset)
+        self.live.ends[number] = offset
         return offset
 
     def _apply(self, record: Record) -> None:
@@ -341,7 +342,7 @@ def read_back(
         file.close()
         for group, log in found.items():
             replica = state.replicas[group]
-            lowest, highest = live.ranges(held.number).get(group, (0, 0))
+            lowest, highest = live.range_of(held.number, group)
             newest: dict[int, Entry] = {}
             for body in bodies_of(
                 data, held.number, RecordKind.ENTRIES_APPENDED, group, replica.replica

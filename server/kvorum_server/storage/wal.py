@@ -1,7 +1,7 @@
 """The write-ahead log, which makes a node's votes and entries durable.
 
 All replicas of a node share one log, so one fdatasync covers the new records of all Raft groups.
-The log is replayed only at startup; a follower that needs older entries gets a snapshot.
+The log is replayed only at startup; ``retained_log.py`` reads entries for lagging followers.
 
 This module writes the log. ``record.py`` defines the records, ``segment.py`` the file format,
 ``log_state.py`` the resulting state, and ``recovery.py`` reads the log and detects corruption.
@@ -23,6 +23,7 @@ from kvorum_server.storage.recovery import (
     read_back,
     read_log,
 )
+from kvorum_server.storage.retained_log import RetainedSegments, SegmentRead, retained_name
 from kvorum_server.storage.segment import (
     PREFIX_BYTES,
     Position,
@@ -33,7 +34,7 @@ from kvorum_server.storage.segment import (
     start_frames,
     write_bytes,
 )
-from kvorum_server.types import GroupId
+from kvorum_server.types import GroupId, LogRead
 
 __all__ = ["SPARE_SEGMENTS", "Position", "Recovered", "RecoveredReplica", "WriteAheadLog"]
 
@@ -98,6 +99,7 @@ class WriteAheadLog:
         "_state",
         "_syncing",
         "_unsynced",
+        "retained",
     )
 
     def __init__(self, disk: Disk, segment_bytes: int, found: FoundLog) -> None:
@@ -108,6 +110,7 @@ class WriteAheadLog:
         self._segment_bytes = segment_bytes
         self._state = found.state
         self._live = found.live
+        self.retained = RetainedSegments(disk, found.live)
         self._segments = found.segments
         self._spares = found.spares
         self._end = found.end
@@ -185,8 +188,8 @@ class WriteAheadLog:
 
     @property
     def disk_bytes(self) -> int:
-        """The total size of the write-ahead log's files, including preallocated, unused ones."""
-        return self._disk_bytes + self._extent.size_bytes
+        """The total size of the write-ahead log's files, including spare and retained ones."""
+        return self._disk_bytes + self._extent.size_bytes + self.retained.size_bytes
 
     @property
     def segment_names(self) -> tuple[str, ...]:
@@ -238,6 +241,27 @@ class WriteAheadLog:
         self._ensure_space(size)
         self._write(encode_write(self._end, self._durable, []))
 
+    def begin_read(self, reads: Sequence[LogRead]) -> SegmentRead | None:
+        """Open the oldest segment that any of `reads` needs, for all of them that need it.
+
+        Return None if no segment holds any of their entries.
+        """
+        self._check_usable()
+        live, replicas = self._live, self._state.replicas
+        located = [
+            (live.segment_of(read.group, read.first), read)
+            for read in reads
+            if read.group in replicas and replicas[read.group].replica == read.replica
+        ]
+        number = min([segment for segment, _ in located if segment], default=0)
+        if not number:
+            return None
+        served = [read for segment, read in located if segment == number]
+        highest = {read.group: live.range_of(number, read.group)[1] for read in served}
+        end = self._end.offset if number == self._end.segment else live.ends[number]
+        name = retained_name(number) if number in self.retained.sizes else segment_name(number)
+        return SegmentRead(self._disk.open(name), number, end, served, highest)
+
     def sync(self) -> None:
         """Make all appended records durable. Then delete the log files that are no longer needed,
         and preallocate empty files for future appends.
@@ -269,6 +293,7 @@ class WriteAheadLog:
         self._durable = self._end
         self._durable_boot = self._state.boot
         self._remove_old_segments()
+        self.retained.remove_unneeded()
         self._allocate_spares()
 
     def close(self) -> None:
@@ -293,7 +318,7 @@ class WriteAheadLog:
         assert numbers == list(range(numbers[0], numbers[0] + len(numbers))), f"gap in {numbers}"
         sizes = sum(held.size_bytes for held in (*self._segments, *self._spares))
         assert self._disk_bytes == sizes, f"{self._disk_bytes} bytes counted, {sizes} held"
-        assert self._live.segments() == numbers[: len(self._segments)], (
+        assert self._live.segments() == [*self.retained.sizes, *numbers[: len(self._segments)]], (
             "the tracked segments differ"
         )
         assert self.has_unsynced == bool(self._unsynced), "unsynced writes in no segment"
@@ -346,6 +371,7 @@ class WriteAheadLog:
             self._segments[-1].file.close()
         # Assign a new list instead of appending, because another thread may be reading it.
         self._segments = [*self._segments, self._spares.pop(0)]
+        self._live.ends[number - 1] = self._end.offset
         self._live.begin(number)
         self._end = Position(number, PREFIX_BYTES)
         self._write(encode_write(self._end, self._durable, frames))
@@ -438,7 +464,7 @@ class WriteAheadLog:
                 return
 
     def _remove_old_segments(self) -> None:
-        """Delete write-ahead log files, oldest first, until reaching one with entries that a
+        """Delete or retain segments, oldest first, until reaching one with entries that a
         replica still needs. The file that is being appended to is never deleted.
 
         The caller must sync the log first.
@@ -450,11 +476,10 @@ class WriteAheadLog:
             oldest = self._segments[0]
             if self._live.needed_by(oldest.number, self._state):
                 return
-            self._disk.remove(oldest.name)
+            self.retained.retain_or_remove(oldest)
             # Sync each removal separately, so that a crash cannot leave a gap in the file numbers.
             self._disk.sync_directory()
             self._segments = self._segments[1:]
-            self._live.forget(oldest.number)
             self._disk_bytes -= oldest.size_bytes
 
     def _rewrite_old_entries(self) -> bool:

@@ -517,6 +517,16 @@ class Node:
 
         self._after_disk(self.world.options.flush_mean, finish)
 
+    def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
+        """See ``Driver``."""
+
+        def finish() -> None:
+            list(steps)
+            self.world.count("log segments read for followers")
+            done()
+
+        self._after_disk(self.world.options.sync_mean, finish)
+
     def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
         """Read rows after a random delay, and report them after another one."""
         mean = 1 + int(self.engine.read_seconds * SECOND)

@@ -16,6 +16,7 @@ from kvorum_server.events import (
     Appended,
     Bootstrapped,
     Effects,
+    EntriesRead,
     Event,
     Flushed,
     PeerConnected,
@@ -34,7 +35,7 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.storage.lost_state import without_states
 from kvorum_server.storage.record import Record
 from kvorum_server.storage.wal import WriteAheadLog
-from kvorum_server.types import DiskRead, Envelope, GroupId, NodeId
+from kvorum_server.types import DiskRead, Envelope, GroupId, LogRead, NodeId
 from tests.simulator.world.disk import SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 
@@ -120,6 +121,7 @@ class Machine:
         self.writes: list[Write] = []
         self.flushes: list[tuple[int, int]] = []
         self.reads: list[DiskRead] = []
+        self.log_reads: list[LogRead] = []
         self.sent: list[tuple[NodeId, Envelope]] = []
         self.answers: dict[int, wire.Result] = {}
         self.transitions: list[Transition] = []
@@ -145,6 +147,9 @@ class Machine:
             results = map(wire.Result.FromString, reply.results)
             self.answers.update(zip(reply.ids, results, strict=True))
         self.reads += effects.reads
+        self.log_reads += effects.log_reads
+        if effects.retain_after is not None:
+            self.wal.retained.needed_after = effects.retain_after
         self.transitions += effects.transitions
         self.served += effects.served
         self.manager.check_invariants()
@@ -176,16 +181,25 @@ class Machine:
         read = self.reads.pop(0)
         return self.turn(RowsRead(read, self.engine.get_many(read.keys)))
 
+    def read_log(self) -> Effects:
+        """Complete the oldest pending read of the log."""
+        read = self.log_reads.pop(0)
+        if segment := self.wal.begin_read([read]):
+            list(segment.steps())
+        return self.turn(EntriesRead(read))
+
     def settle(self) -> None:
         """Sync, flush and process events until the node has no local work left."""
         again = False
-        while self.writes or self.flushes or self.reads or again:
+        while self.writes or self.flushes or self.reads or self.log_reads or again:
             if self.writes:
                 again = self.sync().again
             elif self.flushes:
                 again = self.flush().again
             elif self.reads:
                 again = self.read().again
+            elif self.log_reads:
+                again = self.read_log().again
             else:
                 again = self.turn().again
 
@@ -193,8 +207,8 @@ class Machine:
         """Run `count` ticks, completing all local work after each."""
         for _ in range(count):
             self.now += self.config.tick_ms
-            again = self.turn(Ticked(self.free_bytes, volume_bytes=self.volume_bytes)).again
-            if again:
+            retained_bytes = self.wal.retained.size_bytes
+            if self.turn(Ticked(self.free_bytes, False, self.volume_bytes, retained_bytes)).again:
                 self.turn()
             self.settle()
 

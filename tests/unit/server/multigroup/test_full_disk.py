@@ -204,8 +204,13 @@ def test_the_members_can_be_changed_on_a_full_disk() -> None:
     assert machine.answers[request].error.code != DISK_FULL
 
 
-def test_full_node_accepts_no_snapshot_until_space_is_free() -> None:
-    cluster = trio(dataclasses.replace(RESERVED, checkpoint_entries=5, log_tail_entries=0))
+@pytest.mark.parametrize("retention", [0, PLENTY_BYTES])
+def test_full_node_does_not_catch_up_until_space_is_free(retention: int) -> None:
+    cluster = trio(
+        dataclasses.replace(
+            RESERVED, checkpoint_entries=5, log_tail_entries=0, log_retention_bytes=retention
+        )
+    )
     leader, behind, _ = cluster.machines
     cluster.cut_off = {behind.identity}
     for number in range(30):

@@ -94,7 +94,9 @@ def test_new_leader_resumes_from_last_timestamp() -> None:
 
 
 def test_snapshot_preserves_remaining_lease_time() -> None:
-    config = dataclasses.replace(CONFIG, log_tail_entries=0, checkpoint_entries=5)
+    config = dataclasses.replace(
+        CONFIG, log_tail_entries=0, log_retention_bytes=0, checkpoint_entries=5
+    )
     cluster = trio(config)
     first, _, third = cluster.machines
     cluster.cut_off = {third.identity}

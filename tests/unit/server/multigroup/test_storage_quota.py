@@ -127,7 +127,11 @@ def test_follower_over_its_quota_keeps_replicating_and_rejects_as_leader() -> No
 
 
 def test_follower_over_its_quota_installs_the_snapshot_that_frees_it() -> None:
-    cluster = trio(dataclasses.replace(LIMITED, checkpoint_entries=5, log_tail_entries=0))
+    cluster = trio(
+        dataclasses.replace(
+            LIMITED, checkpoint_entries=5, log_tail_entries=0, log_retention_bytes=0
+        )
+    )
     leader, _, behind = cluster.machines
     fill(cluster, leader)
     cluster.cut_off = {behind.identity}

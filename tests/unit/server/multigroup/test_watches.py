@@ -260,7 +260,9 @@ def test_compaction_sends_progress_to_idle_watch() -> None:
 
 
 def test_watches_continue_after_snapshot_install() -> None:
-    config = dataclasses.replace(CONFIG, log_tail_entries=0, checkpoint_entries=5)
+    config = dataclasses.replace(
+        CONFIG, log_tail_entries=0, log_retention_bytes=0, checkpoint_entries=5
+    )
     cluster = Trio(config, make=WatchedMachine)
     leader, slow, _ = cluster.machines
     cluster.elect(leader)

@@ -142,7 +142,13 @@ def test_leader_with_disputed_state_sends_no_snapshot() -> None:
     """The leader and one follower have different states, and either could be corrupt. A snapshot
     would copy the leader's state to the third replica and make that state the majority.
     """
-    config = replace(STATE_CHECK_CONFIG, checkpoint_entries=10, log_tail_entries=0, log_bytes_max=1)
+    config = replace(
+        STATE_CHECK_CONFIG,
+        checkpoint_entries=10,
+        log_tail_entries=0,
+        log_bytes_max=1,
+        log_retention_bytes=0,
+    )
     cluster = trio(config)
     leader, follower, away = cluster.machines
     cluster.cut_off.add(away.identity)

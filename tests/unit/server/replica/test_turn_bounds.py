@@ -39,6 +39,7 @@ SMALL = Config(
     compaction_slice_rows=5,
     snapshot_chunk_bytes=200,
     log_tail_entries=0,
+    log_retention_bytes=0,
     checkpoint_entries=1 << 30,
 )
 KEYS = 300

@@ -35,6 +35,7 @@ CONFIG = Config(
     segment_bytes=64 * 1024,
     checkpoint_entries=10,
     log_tail_entries=0,
+    log_retention_bytes=0,
     snapshot_chunk_bytes=200,
     snapshot_window=WINDOW,
     snapshot_timeout_ticks=30,

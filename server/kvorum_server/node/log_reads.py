@@ -1,0 +1,56 @@
+"""Reads compacted entries for lagging followers, one segment at a time."""
+
+from collections.abc import Callable, Iterator, Sequence
+
+from kvorum_server.node.log_writer import LogWriter
+from kvorum_server.storage.wal import WriteAheadLog
+from kvorum_server.types import LogRead, OperatorLog
+
+
+class LogReads:
+    """Queues the reads of all groups, so that they can share the read of a segment.
+
+    `run` is ``Driver.read_log``, and `complete` receives each finished read.
+    """
+
+    def __init__(
+        self,
+        wal: WriteAheadLog,
+        writer: LogWriter,
+        run: Callable[[Iterator[None], Callable[[], None]], None],
+        complete: Callable[[LogRead], None],
+        log: OperatorLog,
+    ) -> None:
+        self._wal = wal
+        self._writer = writer
+        self._run = run
+        self._complete = complete
+        self._log = log
+        self._pending: list[LogRead] = []
+
+    def add(self, reads: Sequence[LogRead]) -> None:
+        """Queue `reads`."""
+        was_idle = not self._pending
+        self._pending += reads
+        if was_idle:
+            self._writer.between_syncs(self._begin)
+
+    def _begin(self) -> None:
+        try:
+            segment = self._wal.begin_read(self._pending)
+        except OSError as error:
+            self._finish(self._pending, str(error))
+            return
+        if segment is None:
+            self._finish(self._pending, "")
+        else:
+            self._run(segment.steps(), lambda: self._finish(segment.reads, segment.error))
+
+    def _finish(self, reads: Sequence[LogRead], error: str) -> None:
+        if error:
+            self._log.warning("log unreadable", reason=error)
+        self._pending = [read for read in self._pending if read not in reads]
+        for read in reads:
+            self._complete(read)
+        if self._pending:
+            self._writer.between_syncs(self._begin)
