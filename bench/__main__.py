@@ -10,6 +10,7 @@
     python -m bench disturbed      puts during checkpoints or a snapshot, or with 10 times the keys
     python -m bench size           memory, restart time and a hot key, with a million keys
     python -m bench large          latency, catch-up, backup and disk use with 10 GiB in a partition
+    python -m bench storage        disk use, bytes written and CPU time of loads and catch-ups
     python -m bench watches        the cost and latency of watches under full load
     python -m bench partitions     the overhead of many groups: puts on 1, 4, 16 and 64 partitions
     python -m bench protocols      Raft, Multi-Paxos and write quorums, also with slow followers
@@ -51,6 +52,7 @@ from bench import (
     revisions,
     size,
     start,
+    storage,
     throughput,
     transactions,
 )
@@ -83,6 +85,7 @@ BENCHMARKS = (
     "disturbed",
     "size",
     "large",
+    "storage",
     "watches",
     "partitions",
     "protocols",
@@ -212,7 +215,11 @@ async def _measure_scaling(options: argparse.Namespace, directory: Path) -> Sequ
             print(moved.describe())
             return [moved]
         case "large":
-            return await large.measure(directory, options.gib, seconds, rounds, _log)
+            place, keeps = options.keep or directory, options.keep is not None
+            place.mkdir(exist_ok=True)
+            return await large.measure(place, options.gib or 10, seconds, rounds, _log, keeps=keeps)
+        case "storage":
+            return await storage.measure(directory, options.gib or 0.5, options.baseline)
     raise AssertionError(options.benchmark)
 
 
@@ -350,11 +357,17 @@ def _parser() -> argparse.ArgumentParser:
         default=etcd_api.OBJECTS,
         help="for etcd: Kubernetes objects per list; a round of creation writes a tenth as many",
     )
-    add("--baseline", type=_baseline, metavar="DIR", help="installed packages, for revisions")
+    add(
+        "--baseline",
+        type=_baseline,
+        metavar="DIR",
+        help="installed packages, for revisions and storage",
+    )
     add("--keys", type=int, help="key count (default: 100,000; size 1,000,000; etcd 20,000)")
     add("--overwrites", type=int, default=300_000, help="overwrites of the hot key, for size")
     add("--gigabytes", type=float, default=1.0, help="data per node, for rebalancing")
-    add("--gib", type=float, default=10.0, help="GiB of values, for large (default: 10)")
+    add("--gib", type=float, help="GiB of values (default: large 10; storage 0.5)")
+    add("--keep", type=Path, metavar="DIR", help="for large: reuse DIR, and measure only latency")
     add("--runs", type=int, default=10, help="number of leader kills, for failover")
     return parser
 

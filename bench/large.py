@@ -6,10 +6,12 @@ The phases run in this order, which keeps the disk use low:
 2. Measure put and get latency on the two nodes in alternating rounds. The idle node is paused with
    SIGSTOP, so that each node does its background work only while it is being measured.
 3. Count and list the keys, and restart the node after SIGTERM and after SIGKILL.
-4. Compact the history, which holds a second copy of each value, and reclaim its space.
+4. Compact the history and reclaim its space.
 5. Add one or two replicas, as the free space allows, and remove them again.
 6. Save a backup and restore it.
 7. Delete half of the keys, compact the history and reclaim its space.
+
+With ``--keep DIR``, only phases 1 and 2 run, and later runs reuse the data in DIR.
 
 A client writes at a constant rate during the compactions, catch-ups, backup and deletion. The nodes
 use default options, except that `snapshot_bytes_per_second` is too high to limit the transfer.
@@ -66,7 +68,13 @@ class Result:
 
 
 async def measure(
-    directory: Path, gib: float, seconds: float, rounds: int, log: Callable[[str], None]
+    directory: Path,
+    gib: float,
+    seconds: float,
+    rounds: int,
+    log: Callable[[str], None],
+    *,
+    keeps: bool = False,
 ) -> list[Result]:
     """Run all phases with `gib` GiB of values, and print each result as soon as it is known.
 
@@ -75,7 +83,7 @@ async def measure(
     size_bytes = int(gib * GIB)
     nodes = nodes_that_fit(size_bytes, shutil.disk_usage(directory).free)
     log(f"{gib:g} GiB on up to {nodes} nodes, started with {' '.join(OPTIONS)}")
-    run = _Run(directory, max(10, size_bytes // VALUE_BYTES), log)
+    run = _Run(directory, max(10, size_bytes // VALUE_BYTES), log, keeps)
     phases = asyncio.create_task(run.phases(nodes, seconds, rounds))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, phases.cancel)
     try:
@@ -121,7 +129,8 @@ def memory_bound_bytes(size_bytes: int) -> int:
 class _Run:
     """The nodes and results of one run of the benchmark."""
 
-    def __init__(self, directory: Path, keys: int, log: Callable[[str], None]) -> None:
+    def __init__(self, directory: Path, keys: int, log: Callable[[str], None], keeps: bool) -> None:
+        self._keeps = keeps
         self.results: list[Result] = []
         self.nodes: list[NodeProcess] = []
         """Every node that was started."""
@@ -135,9 +144,11 @@ class _Run:
         """Run the phases in the order that the module describes."""
         self._report("memory bound", memory_bound_bytes(self._keys * VALUE_BYTES) // MIB, "MiB")
         with self._timed("load"):
-            await _load(self._cluster, self._keys)
+            await self._start_loaded(self._cluster, self._keys)
         self._report_disk("after loading")
         await self._compare_latency(seconds, rounds)
+        if self._keeps:
+            return
         await self._read_keys()
         self._report_memory("until the restart", self._node)
         await self._restart(signal.SIGTERM)
@@ -149,10 +160,19 @@ class _Run:
             await self._delete_half(kv)
         self._report_memory("since the restart", self._node)
 
+    async def _start_loaded(self, cluster: Cluster, keys: int) -> None:
+        """Start `cluster`, and load `keys` keys unless an earlier run has done that."""
+        marker = cluster.nodes[0].data.with_name(f"loaded-{keys}")
+        cluster.start()
+        if not marker.exists():
+            await load(cluster, keys)
+            marker.touch()
+        await cluster.ready()
+
     async def _compare_latency(self, seconds: float, rounds: int) -> None:
         self._node.signal(signal.SIGSTOP)
         control = self._new_cluster("control")
-        await _load(control, self._keys // 10)
+        await self._start_loaded(control, self._keys // 10)
         control.nodes[0].signal(signal.SIGSTOP)
         sides = {"a tenth": (control, self._keys // 10), "full size": (self._cluster, self._keys)}
         p99: dict[tuple[str, str], list[float]] = {}
@@ -162,7 +182,8 @@ class _Run:
                 for operation, latencies in (await _latencies(cluster, keys, seconds)).items():
                     p99.setdefault((operation, side), []).append(_p99(latencies))
                 cluster.nodes[0].signal(signal.SIGSTOP)
-        _discard(control.nodes[0])
+        if not self._keeps:
+            _discard(control.nodes[0])
         self._node.signal(signal.SIGCONT)
         for operation in ("put", "get"):
             small, large = (p99[operation, side] for side in sides)
@@ -187,7 +208,7 @@ class _Run:
         with self._timed(f"restart after {number.name}"):
             self._node.start()
             async with self._cluster.client(timeout=TIMEOUT_SECONDS) as kv:
-                item = await kv.get(_key(self._keys - 1))
+                item = await kv.get(key(self._keys - 1))
                 assert item is not None, "the last key is missing after the restart"
                 await kv.put(item.key, item.value)
 
@@ -207,7 +228,7 @@ class _Run:
             async with self._under_writes(f"catch-up of {node.name}"):
                 await kv.add_member(node.name, node.address)
                 node.start()
-                await _wait_for_voters(kv, number, [self._node, *added])
+                await wait_for_voters(kv, number, [self._node, *added])
             # The leader serves reads, so `_count_on` makes the new node lead to check its copy.
             self._verify(await _count_on(kv, node), f"on {node.name}", self._keys)
             await _make_leader(kv, self._node)
@@ -215,7 +236,7 @@ class _Run:
         while added:
             node = added.pop()
             await _remove(kv, node)
-            await _wait_for_voters(kv, 1 + len(added), [self._node, *added])
+            await wait_for_voters(kv, 1 + len(added), [self._node, *added])
             _discard(node)
 
     async def _back_up_and_restore(self) -> None:
@@ -243,9 +264,9 @@ class _Run:
     async def _delete_half(self, kv: AsyncClient) -> None:
         before = self._report_disk("before the deletion")
         async with self._under_writes("delete half"):
-            await kv.delete_range(_key(0), _key(self._keys // 2))
+            await kv.delete_range(key(0), key(self._keys // 2))
         await self._compact(kv, "the deletion")
-        returned = before - _disk_bytes(self._node.data)
+        returned = before - disk_bytes(self._node.data)
         self._report("space returned", 100 * returned / before, "%")
         self._verify(
             await kv.count(prefix=PREFIX), "after the deletion", self._keys - self._keys // 2
@@ -298,7 +319,7 @@ class _Run:
         self._report(f"{name}, slowest put", max(latencies), "ms")
 
     def _new_cluster(self, name: str) -> Cluster:
-        (self._directory / name).mkdir()
+        (self._directory / name).mkdir(exist_ok=True)
         cluster = Cluster(self._directory / name, 1, options=OPTIONS)
         self.nodes += cluster.nodes
         return cluster
@@ -310,7 +331,7 @@ class _Run:
         print(self.results[-1].describe(), flush=True)
 
     def _report_disk(self, when: str) -> int:
-        used = _disk_bytes(self._node.data)
+        used = disk_bytes(self._node.data)
         self._report(f"disk use {when}", used / GIB, "GiB")
         return used
 
@@ -318,7 +339,8 @@ class _Run:
         self._report(f"peak memory {when}", _peak_mib(node.pid), "MiB")
 
 
-def _key(number: int) -> bytes:
+def key(number: int) -> bytes:
+    """Return the key with this number."""
     return b"%s%010d" % (PREFIX, number)
 
 
@@ -326,16 +348,15 @@ def _value() -> bytes:
     return random.randbytes(VALUE_BYTES)
 
 
-async def _load(cluster: Cluster, keys: int) -> None:
-    """Start `cluster` and write `keys` keys in random order, the hardest order for RocksDB."""
+async def load(cluster: Cluster, keys: int) -> None:
+    """Write `keys` keys in random order, the hardest order for RocksDB."""
     numbers = random.sample(range(keys), keys)
     batches = (numbers[first : first + LOAD_BATCH] for first in range(0, keys, LOAD_BATCH))
 
     async def write_batches(kv: AsyncClient) -> None:
         for batch in batches:
-            await kv.put_many({_key(number): _value() for number in batch})
+            await kv.put_many({key(number): _value() for number in batch})
 
-    cluster.start()
     async with cluster.client(timeout=TIMEOUT_SECONDS) as kv:
         await asyncio.gather(write_batches(kv), write_batches(kv))
 
@@ -346,10 +367,10 @@ async def _latencies(cluster: Cluster, keys: int, seconds: float) -> dict[str, l
     gets: list[float] = []
     async with cluster.client(timeout=TIMEOUT_SECONDS) as kv:
         for _ in range(WARM_UP_CALLS):
-            await kv.put(_key(random.randrange(keys)), _value())
+            await kv.put(key(random.randrange(keys)), _value())
         deadline = time.perf_counter() + seconds
         while not puts or time.perf_counter() < deadline:
-            written, read = _key(random.randrange(keys)), _key(random.randrange(keys))
+            written, read = key(random.randrange(keys)), key(random.randrange(keys))
             value = _value()
             started = time.perf_counter()
             await kv.put(written, value)
@@ -378,7 +399,7 @@ async def _write_until(kv: AsyncClient, finished: asyncio.Event) -> list[float]:
     return latencies
 
 
-async def _wait_for_voters(kv: AsyncClient, count: int, nodes: list[NodeProcess]) -> None:
+async def wait_for_voters(kv: AsyncClient, count: int, nodes: list[NodeProcess]) -> None:
     """Wait until every group has `count` voters. Fail if one of `nodes` exits."""
     while True:
         for node in nodes:
@@ -431,7 +452,8 @@ def _peak_mib(process: int) -> int:
     return round(resident_megabytes(process, peak=True) * 1e6 / MIB)
 
 
-def _disk_bytes(directory: Path) -> int:
+def disk_bytes(directory: Path) -> int:
+    """Return the disk space that the files under `directory` use."""
     total = 0
     for file in directory.rglob("*"):
         with contextlib.suppress(FileNotFoundError):  # the node has just deleted it
