@@ -10,9 +10,11 @@ import pytest
 
 from kvorum import AsyncClient, Compacted
 from kvorum_server.config import KIB, MIB
+from kvorum_server.types import FEATURE_LEVEL
 from tests.chaos.disks import Disk
 from tests.chaos.permission import need_mounts
 from tests.chaos.topology import NAME_PREFIX
+from tests.integration.released import raise_level
 from tests.kit.cluster import Cluster, NodeProcess, eventually
 
 pytestmark = pytest.mark.slow
@@ -25,9 +27,11 @@ KEPT = {f"kept/{number}": os.urandom(64 * KIB) for number in range(4)}
 
 
 @contextlib.asynccontextmanager
-async def small_disks(directory: Path, count: int) -> AsyncIterator[tuple[Cluster, list[Disk]]]:
+async def small_disks(
+    directory: Path, count: int, level: int
+) -> AsyncIterator[tuple[Cluster, list[Disk]]]:
     need_mounts()
-    cluster = Cluster(directory, count, options=OPTIONS)
+    cluster = Cluster(directory, count, options=[*OPTIONS, "--initial-level", str(level)])
     disks = [Disk(node.data, f"{NAME_PREFIX}-{os.getpid()}", 200 * MIB) for node in cluster.nodes]
     with contextlib.ExitStack() as cleanup:
         for disk in disks:
@@ -45,7 +49,7 @@ async def compact_and_reclaim(kv: AsyncClient) -> None:
 
 
 async def write_old_keys(kv: AsyncClient) -> None:
-    """Write 32 MiB at revisions that are then compacted, so that a delete copies each value."""
+    """Write 32 MiB at revisions that are then compacted, so that a delete copies old rows."""
     for batch in range(128):
         keys = (f"old/{batch}/{number}" for number in range(4))
         await asyncio.gather(*(kv.put(key, os.urandom(64 * KIB)) for key in keys))
@@ -71,12 +75,16 @@ async def assert_recovered(cluster: Cluster, kv: AsyncClient) -> None:
     assert {key: (await kv.get(key)).value for key in KEPT} == KEPT
 
 
-@pytest.mark.parametrize(("nodes", "full"), [(1, 1), (3, 3), (3, 1)])
+@pytest.mark.parametrize(
+    ("nodes", "full", "level"), [(1, 1, 5), (3, 3, 5), (3, 1, 5), (3, 3, 6), (3, 1, 6)]
+)
 async def test_range_delete_larger_than_free_space_frees_every_node(
-    tmp_path: Path, nodes: int, full: int
+    tmp_path: Path, nodes: int, full: int, level: int
 ) -> None:
-    async with small_disks(tmp_path, nodes) as (cluster, disks), cluster.client() as kv:
+    async with small_disks(tmp_path, nodes, level) as (cluster, disks), cluster.client() as kv:
         await write_old_keys(kv)
+        if nodes > 1:
+            await raise_level(cluster, FEATURE_LEVEL)  # the rows keep their layout
         for disk in disks[:full]:
             disk.fill(7 * MIB)
         for node in cluster.nodes[:full]:
@@ -86,11 +94,13 @@ async def test_range_delete_larger_than_free_space_frees_every_node(
         await assert_recovered(cluster, kv)
 
 
-@pytest.mark.parametrize("free_mib", [7, 28], ids=["full", "not yet full"])
+@pytest.mark.parametrize(
+    ("free_mib", "level"), [(7, 5), (28, 5), (7, 6)], ids=["full", "not yet full", "level 6"]
+)
 async def test_one_command_larger_than_free_space_survives_a_crash(
-    tmp_path: Path, free_mib: int
+    tmp_path: Path, free_mib: int, level: int
 ) -> None:
-    async with small_disks(tmp_path, 1) as (cluster, (disk,)), cluster.client() as kv:
+    async with small_disks(tmp_path, 1, level) as (cluster, (disk,)), cluster.client() as kv:
         await write_old_keys(kv)
         disk.fill(free_mib * MIB)
         await wait_for_alarm(cluster, cluster.nodes[0], is_full=free_mib < 8)

@@ -2,8 +2,8 @@
 
 A node normally frees this space gradually. On request, it finishes deleting the compacted history,
 takes a checkpoint, and rewrites the storage engine's files in a thread. It keeps serving meanwhile.
-The work belongs to the node, so it continues if the client disconnects. A node that exceeds its
-storage quota starts it without a request.
+The work belongs to the node, so it continues if the client disconnects. A node starts it without a
+request if it exceeds its storage quota, or if deleted history fills much of its files.
 """
 
 import asyncio
@@ -127,19 +127,18 @@ class ReclaimService:
                     return
                 await asyncio.sleep(POLL_SECONDS)
 
-    def check_quota(self) -> None:
-        """Start freeing disk space in the background if the storage quota is exceeded.
+    def start_if_due(self) -> None:
+        """Start freeing disk space if much of it is garbage, or if the storage quota is exceeded.
 
-        After one attempt, start another only if more key history was compacted or this node's set
-        of replicas has changed.
+        For the quota, retry only if more history was compacted or the set of replicas has changed.
         """
-        # RocksDB frees little space automatically in this situation. It rewrites its files only
-        # when new files are added, and writes are rejected while the quota is exceeded.
-        if (
-            self._manager.quota.is_exceeded
-            and not self._runs
-            and asyncio.get_running_loop().time() >= self._pause_until
-            and self._compacted_revisions() != self._reclaimed
+        # RocksDB rewrites its files only when new files are added. That takes long on a quiet node,
+        # and never happens while writes are rejected.
+        if self._runs or asyncio.get_running_loop().time() < self._pause_until:
+            return
+        manager = self._manager
+        if manager.cleanup.is_rewrite_due(self._engine.data_size().file_bytes) or (
+            manager.quota.is_exceeded and self._compacted_revisions() != self._reclaimed
         ):
             self._schedule_run()
 
@@ -213,6 +212,7 @@ class ReclaimService:
         False if the disk has too little free space for that.
         """
         await self.delete_history({})
+        self._manager.cleanup.garbage_bytes = 0
         checkpoints = self._manager.checkpoints
         started = checkpoints.started
         self._post(CheckpointRequested())

@@ -13,7 +13,7 @@ C. It does delete the old values that were overwritten or deleted at C.
 from collections import deque
 
 from kvorum_server.config import KIB, Config
-from kvorum_server.kv.large_values import is_reference, value_row_key
+from kvorum_server.kv.large_values import REFERENCE_BYTES, is_reference, value_bytes, value_row_key
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,
@@ -84,6 +84,7 @@ class Cleaner:
         "_partial",
         "_space",
         "copy_bytes_max",
+        "freed_bytes",
         "intact_revision",
         "visited_revision",
     )
@@ -101,6 +102,8 @@ class Cleaner:
         self._cursor = overlay.get(self._cursor_key) or b""
         self._cleared_revision = 0
         self._copied_bytes = self._copied_for = 0
+        self.freed_bytes = 0
+        """The approximate size of the deleted rows. ``HistoryCleanup`` resets it."""
         self.copy_bytes_max = 0
         """The limit on the values copied out of events per compaction, or 0. At the limit, the
         cleanup waits for the next compaction.
@@ -173,6 +176,7 @@ class Cleaner:
             cleared += len(found) + len(row) // EVENT_BYTES
             if key < first_kept:
                 self._overlay.delete(key)
+                self.freed_bytes += len(row)
                 last_key = key
             else:
                 self._last_kept = key
@@ -195,7 +199,14 @@ class Cleaner:
         if previous:
             # Delete the version that this event replaced. Reads at `compacted_revision` or later
             # see a newer version.
-            overlay.delete(versions_prefix + REVISION.pack(abs(previous)))
+            replaced_key = versions_prefix + REVISION.pack(abs(previous))
+            # An overwritten value that is stored in its event counts with that event.
+            if previous < 0 or is_tombstone(version):
+                replaced = overlay.get(replaced_key) or b""
+                self.freed_bytes += len(replaced_key) + len(replaced)
+                if previous < 0 and replaced:
+                    self.freed_bytes += value_bytes(replaced[-REFERENCE_BYTES:])
+            overlay.delete(replaced_key)
         if previous < 0:
             overlay.delete(value_row_key(self._space, -previous, escaped))
         if is_reference(version):

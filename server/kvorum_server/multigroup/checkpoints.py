@@ -100,14 +100,14 @@ class Checkpoints:
             for replica in self._replicas.values()
         )
 
-    def count(self, records: list[Record]) -> None:
-        """Count the Raft log entries in the write-ahead log `records`, and their bytes. These
-        totals determine when the applied state is next flushed to disk.
-        """
+    def count(self, records: list[Record]) -> int:
+        """Count the entries in `records` towards the next checkpoint, and return their size."""
+        before = self._log_bytes
         for record in records:
             if isinstance(record, EntriesAppended):
                 self._log_entries += len(record.entries)
                 self._log_bytes += sum(len(entry.payload) for entry in record.entries)
+        return self._log_bytes - before
 
     def rows_changed(self) -> None:
         """Record that the storage engine has changes that the last checkpoint (flush to disk) does

@@ -541,7 +541,9 @@ class ReplicaManager:
     def _effects(self, outbox: Outbox) -> Effects:
         effects = Effects()
         effects.append = self._writes.begin(outbox)
-        self.checkpoints.count(outbox.records)
+        written_bytes = self.checkpoints.count(outbox.records)
+        if self.cleanup.garbage_bytes:
+            self.cleanup.count_written(written_bytes)
         effects.flush = self.checkpoints.begin()
         outbox.into(effects)
         if self._retention_is_stale:

@@ -578,6 +578,7 @@ class Node:
             self._log.warning("plaintext accepted", reason=alarm)
         self._plaintext_alarm = alarm
         self._check_quota()
+        self._reclaims.start_if_due()
 
     def _check_quota(self) -> None:
         quota = self.core.manager.quota
@@ -586,7 +587,6 @@ class Node:
         elif self._was_over_quota and not quota.is_exceeded:
             self._log.info("below storage quota")
         self._was_over_quota = quota.is_exceeded
-        self._reclaims.check_quota()
 
     def sync(self, done: Callable[[], None]) -> None:
         """Sync the write-ahead log to disk in a background thread, then call `done()`."""

@@ -40,6 +40,10 @@ from kvorum_server.kv.locks import locked
 from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.state_machine import StateMachine
 
+QUEUE_PREFIX = b"\x00queue\x00"
+JOB_TXNS = (["lease_grant", "put"], ["put", "delete", "increment", "range"])
+"""The operations with which the client library joins a queue and claims a job."""
+
 FREEING_COMMANDS = frozenset(
     {
         "delete",
@@ -151,6 +155,7 @@ def admit(
     level: int,
     log_time: int = 0,
     from_node: bool = False,
+    is_quota_only: bool = False,
     authorizer: Authorizer | None = None,
 ) -> Admitted:
     """Parse and validate the encoded CommandBatch `commands`. Return the accepted commands, and an
@@ -163,6 +168,7 @@ def admit(
         level: The cluster's feature level (the version of its data formats). It determines which
             newer features, such as request ids, the commands may use.
         from_node: Whether the sender is another node instead of a client.
+        is_quota_only: Whether the reason is only the storage quota. Jobs may then be taken.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
     """
     try:
@@ -205,7 +211,7 @@ def admit(
             rejections.setdefault(position, Result(error=error).SerializeToString())
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             rejections.setdefault(position, opened)  # the result is returned without a log entry
-        elif disk_full_reason and not _needs_no_space(submission):
+        elif disk_full_reason and not _needs_no_space(submission, is_quota_only):
             rejections.setdefault(position, error_result(DISK_FULL, disk_full_reason))
     if not rejections:
         return Admitted(submissions, list(ids), commands)
@@ -234,13 +240,29 @@ def _reject_unknown_fields(commands: bytes) -> dict[int, bytes]:
     return {index: error for index, one in enumerate(submissions) if _has_unknown_fields(one)}
 
 
-def _needs_no_space(submission: Submission) -> bool:
+def _needs_no_space(submission: Submission, is_quota_only: bool) -> bool:
     command = submission.WhichOneof("command")
     if command in ("prepare", "decide"):
         # This includes aborts and the locks of a backup, which have no writes.
         part = submission.prepare.part if command == "prepare" else submission.decide.part
         return all(write.HasField("delete") for write in part.writes)
-    return _stores_nothing(submission.txn) if command == "txn" else command in FREEING_COMMANDS
+    if command == "txn":
+        return _stores_nothing(submission.txn) or (is_quota_only and _takes_job(submission.txn))
+    return command in FREEING_COMMANDS
+
+
+def _takes_job(txn: Txn) -> bool:
+    """Return whether `txn` registers the consumer of a queue or claims a job.
+
+    Such a txn puts one empty key with a lease. Without it, a queue could not be drained.
+    """
+    kinds = [operation.WhichOneof("operation") for operation in txn.success]
+    if txn.failure or kinds not in JOB_TXNS:
+        return False
+    put = txn.success[kinds.index("put")].put
+    counters = [one.increment.key for one in txn.success if one.HasField("increment")]
+    is_in_queue = all(key.startswith(QUEUE_PREFIX) for key in [put.key, *counters])
+    return is_in_queue and put.lease != 0 and not put.value
 
 
 def _stores_nothing(txn: Txn) -> bool:

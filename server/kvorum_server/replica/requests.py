@@ -167,6 +167,7 @@ class Requests:
             level=level,
             log_time=replica.log_time,
             from_node=from_node,
+            is_quota_only=replica.quota_rejection is not None and not replica.quorum_is_full(),
             authorizer=authorizer,
         )
         if proposed.urgent:

@@ -1,0 +1,53 @@
+"""Disk space returns without `--reclaim` on a node that receives no further writes."""
+
+import os
+
+import pytest
+
+from kvorum import DiskFull
+from kvorum_server.config import KIB, MIB
+from tests.kit.cluster import eventually, running_cluster
+
+pytestmark = pytest.mark.slow
+
+
+async def file_bytes(cluster, kv):
+    return (await kv.status(cluster.nodes[0].address)).storage_used_bytes
+
+
+@pytest.mark.parametrize(("level", "value_bytes"), [(6, 50_000), (5, 50_000), (6, 1000)])
+async def test_space_of_compacted_deletes_returns_on_a_quiet_node(tmp_path, level, value_bytes):
+    options = ["--initial-level", str(level)]
+    async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
+        count = 12 * MIB // value_bytes
+        await kv.put_many({f"old/{number}": os.urandom(value_bytes) for number in range(count)})
+        await kv.compact((await kv.put("kept", "value")).revision, reclaim=True)
+        assert await file_bytes(cluster, kv) > 11 * MIB
+        await kv.delete_range(prefix="old/")
+        await kv.compact((await kv.put("kept", "value")).revision)
+
+        async def has_returned():
+            return await file_bytes(cluster, kv) < MIB
+
+        await eventually(has_returned, "the space has returned")
+
+
+async def test_queue_that_filled_the_quota_can_be_drained(tmp_path):
+    options = ["--storage-quota-bytes", "1MiB"]
+    async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
+        queue, jobs = kv.queue("jobs"), [os.urandom(400 * KIB) for _ in range(3)]
+        await queue.put_many(jobs)
+
+        async def is_exceeded():
+            return (await kv.status(cluster.nodes[0].address)).storage_quota_exceeded
+
+        await eventually(is_exceeded, "the quota is exceeded")
+        with pytest.raises(DiskFull):
+            await queue.put(b"", timeout=0.3)
+        with pytest.raises(DiskFull):
+            await kv.put("key", b"", timeout=0.3)
+        for value in jobs:
+            async with queue.take(timeout=10) as job:
+                assert job.value == value
+        await kv.compact(await kv.current_revision())
+        await queue.put(b"accepted again", timeout=30)
