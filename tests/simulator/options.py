@@ -354,6 +354,10 @@ def _draw_messages(seed: int) -> LargestMessages:
     return random.Random(f"messages {seed}").choice((LargestMessages(), SMALL_MESSAGES))
 
 
+def _draw_retention(seed: int) -> int:
+    return random.Random(f"retention {seed}").choice((0, 0, 8 * KIB, GIB))
+
+
 def _draw_base_options(seed: int) -> Options:
     generator = random.Random(f"options {seed}")
     draw = Draw(generator)
@@ -364,10 +368,7 @@ def _draw_base_options(seed: int) -> Options:
         replicas=1,
         zones=0,
         weight_max=1,
-        config=replace(
-            _draw_config(generator),
-            log_retention_bytes=random.Random(f"retention {seed}").choice((0, 0, 8 * KIB, GIB)),
-        ),
+        config=replace(_draw_config(generator), log_retention_bytes=_draw_retention(seed)),
         write_quorum=random.Random(f"write quorum {seed}").choice((0, 0, 2, 3, 4)),
         delay_min=span(20, 200),
         delay_mean=sometimes(0.2, span(5, 40) * MILLISECOND, span(50, 2000)),

@@ -99,12 +99,11 @@ class ReplicaManager:
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
         """Whether the cluster's initial settings are durable, so that they may be sent to peers."""
-        self.disk_full = self.stopping = self._engine_is_behind = False
+        self.disk_full = self.stopping = self._engine_is_behind = self._retention_is_stale = False
         self.peers: set[NodeId] = set()
         self._plaintext_peers = PlaintextPeers()
         self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
         self._now = 0
-        self._retention_is_stale = False
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._active: dict[GroupId, Replica] = {}
         self._overlay, self._clock = Overlay(engine), engine.clock

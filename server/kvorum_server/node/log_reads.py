@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 
+from kvorum_server.events import EntriesRead
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.storage.wal import WriteAheadLog
 from kvorum_server.types import LogRead, OperatorLog
@@ -10,7 +11,7 @@ from kvorum_server.types import LogRead, OperatorLog
 class LogReads:
     """Queues the reads of all groups, so that they can share the read of a segment.
 
-    `run` is ``Driver.read_log``, and `complete` receives each finished read.
+    `run` is ``Driver.read_log``, and `post` receives an event for each finished read.
     """
 
     def __init__(
@@ -18,13 +19,13 @@ class LogReads:
         wal: WriteAheadLog,
         writer: LogWriter,
         run: Callable[[Iterator[None], Callable[[], None]], None],
-        complete: Callable[[LogRead], None],
+        post: Callable[[EntriesRead], None],
         log: OperatorLog,
     ) -> None:
         self._wal = wal
         self._writer = writer
         self._run = run
-        self._complete = complete
+        self._post = post
         self._log = log
         self._pending: list[LogRead] = []
 
@@ -51,6 +52,6 @@ class LogReads:
             self._log.warning("log unreadable", reason=error)
         self._pending = [read for read in self._pending if read not in reads]
         for read in reads:
-            self._complete(read)
+            self._post(EntriesRead(read))
         if self._pending:
             self._writer.between_syncs(self._begin)

@@ -65,7 +65,7 @@ from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import open_directory, record_corruption
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
-from kvorum_server.node.worker import Readers, Worker, run_steps
+from kvorum_server.node.worker import Readers, Worker
 from kvorum_server.peers.peer_connections import PeerConnections
 from kvorum_server.storage.data_directory import DirectoryMonitor, OpenLog, must_join
 from kvorum_server.storage.errors import StorageError
@@ -145,14 +145,7 @@ class Node:
                 remedy = f"kvorum member replace {self.config.name}"
                 self._log.warning("must join again", remedy=remedy)
             member.check_options()
-            self._flush_worker = Worker("flush", self._fail)
-            resources.callback(self._flush_worker.stop)
-            self._sync_worker = Worker("sync", self._fail)
-            resources.callback(self._sync_worker.stop)
-            self._readers = Readers(engine.get_many, self._fail)
-            resources.callback(self._readers.stop)
-            self._log_read_worker = Worker("log read", self._fail)
-            resources.callback(self._log_read_worker.stop)
+            self._start_threads(resources, engine)
             self._peers = PeerConnections(self._fail, self.config.peer_transport, self._dialler)
             self.core = NodeCore(
                 config=self.config,
@@ -182,6 +175,16 @@ class Node:
                 await self._peers.close()
                 await server.stop()
                 self._log.info("stopped")
+
+    def _start_threads(self, resources: contextlib.ExitStack, engine: RocksEngine) -> None:
+        self._flush_worker = Worker("flush", self._fail)
+        resources.callback(self._flush_worker.stop)
+        self._sync_worker = Worker("sync", self._fail)
+        resources.callback(self._sync_worker.stop)
+        self._readers = Readers(engine.get_many, self._fail)
+        resources.callback(self._readers.stop)
+        self._log_read_worker = Worker("log read", self._fail)
+        resources.callback(self._log_read_worker.stop)
 
     def _make_dialler(self, manager: ReplicaManager) -> NodeDialler:
         return NodeDialler(self._tls, self.config.accepts_plaintext, manager.access.is_revoked)
@@ -617,7 +620,7 @@ class Node:
 
     def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
         """Exhaust `steps` in a background thread, then call `done()`."""
-        self._log_read_worker.submit(partial(run_steps, steps), done)
+        self._log_read_worker.submit_steps(steps, done)
 
     def dial(self, address: str) -> None:
         """Connect to the peer at `address` in the background, and reconnect after a disconnect."""

@@ -21,7 +21,6 @@ from kvorum_server.events import (
     Appended,
     Bootstrapped,
     Effects,
-    EntriesRead,
     Event,
     Flushed,
     RowsRead,
@@ -163,13 +162,9 @@ class NodeCore:
             claim_idle_ms=config.claim_idle_ms,
             sync=driver.sync,
             appended=lambda number: self.post(Appended(number)),
-            disk_full=lambda reason, waiting: log.error(
-                "disk full", reason=reason, waiting=waiting
-            ),
+            disk_full=lambda reason, count: log.error("disk full", reason=reason, waiting=count),
         )
-        self._log_reads = LogReads(
-            wal, self.log_writer, driver.read_log, lambda read: self.post(EntriesRead(read)), log
-        )
+        self._log_reads = LogReads(wal, self.log_writer, driver.read_log, self.post, log)
         self.peers = PeerStreams(
             config=config,
             member=member,

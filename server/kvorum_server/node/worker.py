@@ -15,12 +15,7 @@ from functools import partial
 
 READ_THREADS = 8
 THREAD_KEYS_MIN = 16
-
-
-def run_steps(steps: Iterator[None]) -> None:
-    """Exhaust `steps`, and let the event loop take the GIL after each."""
-    for _ in steps:
-        time.sleep(0)
+SLICE_SECONDS = 0.005
 
 
 class Worker:
@@ -60,6 +55,20 @@ class Worker:
                 done()
             except BaseException as error:  # noqa: BLE001 - a bug or hardware fault stops the node
                 self._failed(error)
+
+    def submit_steps(self, steps: Iterator[None], done: Callable[[], None]) -> None:
+        """Exhaust `steps` in the thread, then run `done` on the event loop.
+
+        The steps need the GIL, so they wait for the event loop after each time slice.
+        """
+        is_finished = False
+
+        def run_slice() -> None:
+            nonlocal is_finished
+            deadline = time.monotonic() + SLICE_SECONDS
+            is_finished = all(time.monotonic() < deadline for _ in steps)
+
+        self.submit(run_slice, lambda: done() if is_finished else self.submit_steps(steps, done))
 
     def stop(self) -> None:
         """Finish the submitted calls without running their callbacks, and stop the thread."""

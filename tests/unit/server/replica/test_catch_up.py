@@ -6,7 +6,10 @@ from random import Random
 import pytest
 
 from kvorum_server.config import KIB, Config
-from kvorum_server.events import Bootstrapped
+from kvorum_server.events import Bootstrapped, EntriesRead
+from kvorum_server.node.log_reads import LogReads
+from kvorum_server.node.log_writer import LogWriter
+from kvorum_server.replica.catch_up import CatchUp
 from kvorum_server.storage.record import EntriesAppended, SnapshotInstalled
 from kvorum_server.storage.retained_log import retained_name
 from kvorum_server.types import AppendRequest, Entry, EntryKind, LogRead
@@ -179,3 +182,34 @@ def test_overwritten_entry_is_never_read():
     assert read() == [entry]
     machine.disk.open(wal.segment_names[-1]).write(offset, bytes(200))
     assert read() == []
+
+
+def test_rewind_resends_only_unacknowledged_entries():
+    entries = [Entry(index, 1, EntryKind.COMMANDS, 1, 1, b"") for index in (1, 2, 3)]
+    catch_up = CatchUp((0, 0))
+    catch_up.unsent.extend(entries)
+    assert [catch_up.next_entries(1) for _ in entries] == [(entry,) for entry in entries]
+    catch_up.acknowledge(1)
+    catch_up.rewind()
+    assert catch_up.sent == (1, 1)
+    assert catch_up.next_entries(KIB) == tuple(entries[1:])
+
+
+def test_log_reads_wait_for_the_read_in_flight():
+    machine = alone(dataclasses.replace(CONFIG, segment_bytes=64 * KIB))
+    wal, index = machine.wal, machine.replica.applied[0]
+    running, events = [], []
+    writer = LogWriter(wal=wal, claim_idle_ms=50, sync=None, appended=None, disk_full=None)
+    reads = LogReads(wal, writer, lambda *job: running.append(job), events.append, None)
+    requests = [LogRead(GROUP, machine.replica.replica, index, index) for _ in range(2)]
+    for request in requests:
+        reads.add([request])
+    for request in requests:
+        ((steps, done),) = running
+        running.clear()
+        list(steps)
+        done()
+        assert isinstance(events[-1], EntriesRead)
+        assert events.pop().read is request
+        assert [entry.index for entry in request.entries] == [index]
+    assert not running
