@@ -84,6 +84,7 @@ from kvorum._recipes.view import BlockingView, View
 from kvorum._transactions.revert_plan import Revert, RevertStep
 from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._typed.client import BlockingTypedClient, TypedClient
+from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
 from kvorum._typed.values import JSON, TEXT, Codec, TypedEvent, TypedItem
 from kvorum._typed.view import BlockingTypedView, TypedView
 from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
@@ -155,6 +156,7 @@ __all__ = [
     "BlockingSemaphore",
     "BlockingTransaction",
     "BlockingTypedClient",
+    "BlockingTypedTransaction",
     "BlockingTypedView",
     "BlockingTypedWatch",
     "BlockingView",
@@ -252,6 +254,7 @@ __all__ = [
     "TypedClient",
     "TypedEvent",
     "TypedItem",
+    "TypedTransaction",
     "TypedView",
     "TypedWatch",
     "Unauthenticated",

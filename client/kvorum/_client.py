@@ -29,10 +29,8 @@ from kvorum._kv.browsing import BrowsingMethods
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
 from kvorum._operations import as_seconds
-from kvorum._recipes.methods import RecipeMethods
 from kvorum._transactions.revert import RevertMethods
-from kvorum._transactions.transactions import TransactionMethods
-from kvorum._typed.client import TypedClient
+from kvorum._typed.client import TypedBase, TypedClient
 from kvorum._typed.values import Codec
 from kvorum._types import Bytes, Duration
 
@@ -51,8 +49,7 @@ T = TypeVar("T")
     run_as_leader=None,
 )
 class AsyncClient(
-    RecipeMethods,
-    TransactionMethods,
+    TypedBase,
     RevertMethods,
     LeaseMethods,
     BrowsingMethods,

@@ -59,7 +59,9 @@ def as_bytes(value: Bytes, name: str) -> bytes:
                 f"by default, and at most {REQUEST_BYTES_CEILING}"
             )
         return value.encode() if isinstance(value, str) else bytes(value)
-    raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; convert it first")
+    is_object = name.endswith("value") and isinstance(value, (dict, list))
+    remedy = "convert it first" + (", or use kv.typed(JSON)" if is_object else "")
+    raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; {remedy}")
 
 
 def as_text(value: str, name: str) -> str:

@@ -110,3 +110,10 @@ def test_filtered_export_is_imported_from_a_pipe(kvorum: Shell) -> None:
 def test_closed_standard_output_is_an_error(kvorum: Shell, command: str) -> None:
     output = bash(kvorum, f"kvorum {command} >&-", code=Exit.INPUT_OUTPUT)
     assert "standard output is closed" in output
+
+
+def test_cron_recipe_runs_the_job_once_and_reports_other_errors(kvorum: Shell) -> None:
+    script = recipe("guide/coordination.md", "cron/").replace("./report", "echo ran")
+    script = f"date() {{ echo 2026-03-01; }}\n{script}"
+    assert ["ran" in bash(kvorum, script).split() for _ in range(2)] == [True, False]
+    assert "ran" not in bash(kvorum, script.replace("172800", "never"), code=2).split()

@@ -1,12 +1,16 @@
 """``run_as_leader``: one runner at a time, cancellation on loss, and campaigning again."""
 
 import asyncio
+import os
+import socket
 import sys
+import threading
 
 import pytest
 
 from kvorum import Client, LockLost, Unavailable
 from kvorum._recipes import leader_job
+from tests.kit.cluster import eventually
 
 
 @pytest.fixture(autouse=True)
@@ -128,3 +132,33 @@ def test_blocking_job_exits_even_if_the_cleanup_meets_an_outage(cluster):
         with pytest.raises(SystemExit, match="3"):
             kv.run_as_leader("job", job)
         assert kv.election("job").leader() is None
+
+
+async def test_stop_ends_a_blocking_leader_and_a_waiting_candidate(cluster, kv):
+    stops, runs = [threading.Event(), threading.Event()], []
+
+    def run(stop):
+        def job(_):
+            runs.append(stop)
+            return stop.wait(timeout=60)
+
+        with Client(cluster.endpoints) as blocking:
+            return blocking.run_as_leader("job", job, stop=stop)
+
+    async def is_leading():
+        return bool(runs)
+
+    async def is_waiting():
+        return len(await kv.leases()) == 2
+
+    leader = asyncio.create_task(asyncio.to_thread(run, stops[0]))
+    await eventually(is_leading, "the first process leads")
+    candidate = asyncio.create_task(asyncio.to_thread(run, stops[1]))
+    await eventually(is_waiting, "the second process campaigns")
+    stops[1].set()
+    assert await candidate is None
+    shown = (await kv.election("job").leader()).value.decode()
+    assert shown == f"{socket.gethostname()}, process {os.getpid()}"
+    stops[0].set()
+    assert await leader is True
+    assert (runs, await kv.election("job").leader()) == ([stops[0]], None)

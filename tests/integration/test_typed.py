@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from kvorum import JSON, TEXT, Client, Codec, Conflict, DecodeError
-from kvorum._typed import client, values, view, watch
+from kvorum._typed import client, transaction, values, view, watch
 
 
 async def test_invalid_value_raises_an_error_that_names_its_key(kv):
@@ -94,3 +94,44 @@ def test_type_checker_infers_the_type_of_values(tmp_path):
     command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "-c", PROGRAM]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout
+
+
+async def test_typed_transaction_is_retried_after_a_conflict(kv):
+    lists, seen = kv.typed(JSON), []
+
+    async def append(t):
+        assert isinstance(t, transaction.TypedTransaction)
+        seen.append((await t.get("a")).value)
+        if len(seen) == 1:
+            await lists.put("a", [2])
+        t.put("b", [*seen[-1], 3])
+        t.delete("a")
+        return [item.value async for item in t.scan()]
+
+    await lists.put("a", [1])
+    assert await lists.run_transaction(append) == [[2, 3]]
+    items = await lists.get_many(["a", "b"])
+    assert (seen, items["a"], items["b"].value) == ([[1], [2]], None, [2, 3])
+
+
+def test_blocking_typed_transaction_commits_or_discards_its_writes(cluster):
+    with Client(cluster.endpoints) as kv:
+        ports = kv.typed(Codec(str, int))
+        with ports.transaction() as t:
+            t.put("a", 80)
+        assert kv.transaction_outcome(t.id) == "committed"
+
+        def move(t):
+            t.put("b", t.get("a").value + 1)
+            return [item.value for item in t.scan()]
+
+        assert ports.run_transaction(move) == [80, 81]
+        with pytest.raises(ZeroDivisionError):
+            ports.run_transaction(lambda t: (t.delete("b"), 1 / 0))
+        assert ports.delete("a").deleted
+        assert [item and item.value for item in ports.get_many(["a", "b"]).values()] == [None, 81]
+
+
+async def test_put_of_a_dict_points_to_the_json_codec(kv):
+    with pytest.raises(TypeError, match=r"not dict; .*typed\(JSON\)"):
+        await kv.put("a", {"users": 5})

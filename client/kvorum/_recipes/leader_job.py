@@ -2,7 +2,11 @@
 
 import asyncio
 import logging
+import os
+import socket
+import threading
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from typing import TypeVar
 
 from kvorum._errors import DeadlineExceeded, LeaseLost, LeaseNotFound, Unavailable, UnknownOutcome
@@ -16,6 +20,10 @@ PAUSE_SECONDS = 0.5
 delay gives another candidate time to take over.
 """
 
+STOP_POLL_SECONDS = 0.1
+
+Stop = threading.Event | asyncio.Event
+
 OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome)
 LOSSES = (LeaseLost, LeaseNotFound)
 
@@ -23,17 +31,21 @@ _log = logging.getLogger("kvorum")
 
 
 async def run_while_leading(
-    election: Election, value: Bytes, function: Callable[[Leadership], Awaitable[T]]
-) -> T:
+    election: Election, value: Bytes, function: Callable[[Leadership], Awaitable[T]], stop: Stop
+) -> T | None:
     """Call `function` once this client has won `election`, and return the function's result.
 
     `value` is published as the leader's value. If the leadership is lost or the cluster becomes
-    unavailable before the function returns, campaign again and call the function again.
+    unavailable before the function returns, campaign again and call the function again. Once
+    `stop` is set, return None instead of campaigning.
     """
-    while True:
+    value = value or f"{socket.gethostname()}, process {os.getpid()}"
+    while not stop.is_set():
         leadership, has_started = election.campaign(value), False
         try:
-            async with leadership:
+            async with AsyncExitStack() as stack:
+                if not await _finishes_before(stop, stack.enter_async_context(leadership)):
+                    break
                 has_started = True
                 return await _run_in_own_task(function, leadership)
         except Exception as error:  # raised again unless it is an outage or the loss
@@ -45,6 +57,28 @@ async def run_while_leading(
                 raise
             _log.warning("campaigning again in %r: %s", election, errors[0])
         await asyncio.sleep(PAUSE_SECONDS)
+    return None
+
+
+async def _finishes_before(stop: Stop, call: Awaitable[object]) -> bool:
+    """Await `call`, but cancel it when `stop` is set. Return False if `stop` is set."""
+
+    async def poll() -> None:
+        while not stop.is_set():
+            await asyncio.sleep(STOP_POLL_SECONDS)
+        limit.reschedule(0)
+
+    try:
+        async with asyncio.timeout(None) as limit:
+            polling = asyncio.create_task(poll())
+            try:
+                await call
+            finally:
+                polling.cancel()
+    except TimeoutError:
+        if not limit.expired():
+            raise
+    return not stop.is_set()
 
 
 async def _run_in_own_task(

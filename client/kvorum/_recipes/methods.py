@@ -1,8 +1,9 @@
 """The methods of `AsyncClient` that create locks, elections, queues and other recipes."""
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from functools import cached_property, partial, update_wrapper
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast, overload
 
 from kvorum._blocking import Blocking, blocking
 from kvorum._io.loop_thread import is_for_thread
@@ -13,7 +14,7 @@ from kvorum._recipes.barrier import Barrier, DoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
 from kvorum._recipes.election import BlockingLeadership, Election, Leadership
-from kvorum._recipes.leader_job import run_while_leading, underlying_interrupt
+from kvorum._recipes.leader_job import Stop, run_while_leading, underlying_interrupt
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
 from kvorum._recipes.party import Party
@@ -359,6 +360,7 @@ class RecipeMethods(KeyValue):
         )
         return Election(self._recipes, name, options)
 
+    @overload
     async def run_as_leader(
         self,
         name: Bytes,
@@ -366,7 +368,27 @@ class RecipeMethods(KeyValue):
         *,
         ttl: Duration = 10.0,
         value: Bytes = "",
-    ) -> T:
+        stop: None = None,
+    ) -> T: ...
+    @overload
+    async def run_as_leader(
+        self,
+        name: Bytes,
+        function: Callable[[Leadership], Awaitable[T]],
+        *,
+        ttl: Duration = 10.0,
+        value: Bytes = "",
+        stop: Stop,
+    ) -> T | None: ...
+    async def run_as_leader(
+        self,
+        name: Bytes,
+        function: Callable[[Leadership], Awaitable[T]],
+        *,
+        ttl: Duration = 10.0,
+        value: Bytes = "",
+        stop: Stop | None = None,
+    ) -> T | None:
         """Wait to win the election `name`, and run `function` while this client is the leader.
 
         If the leadership is lost, the function is cancelled, and it is called again once the client
@@ -381,10 +403,14 @@ class RecipeMethods(KeyValue):
             name: The name of the election.
             function: Receives the `Leadership`, whose `token` is the fencing token.
             ttl: The number of seconds after which the next candidate replaces a crashed leader.
-            value: Identifies this client to observers of the election.
+            value: Identifies this client to observers of the election. Defaults to the host name
+                and process id.
+            stop: A `threading.Event` or `asyncio.Event`. Once it is set, the client stops
+                campaigning. A running `function` is not interrupted, and should check it too.
 
         Returns:
-            The result of the first run of `function` that ends while the client still leads.
+            The result of the first run of `function` that ends while the client still leads, or
+            None if `stop` ended the campaign.
 
         Example::
 
@@ -395,7 +421,7 @@ class RecipeMethods(KeyValue):
             assert await kv.run_as_leader("reporter", report) == "done"
         """
         election = self.election(name, ttl=ttl, cancel_on_loss=not is_for_thread())
-        return await run_while_leading(election, value, function)
+        return await run_while_leading(election, value, function, stop or asyncio.Event())
 
     def queue(self, name: Bytes, *, ttl: Duration = 10.0, cancel_on_loss: bool = False) -> Queue:
         """Create a job queue with at-least-once delivery.
@@ -507,9 +533,10 @@ class RecipeMethods(KeyValue):
         )
 
 
-_run_as_leader = blocking(RecipeMethods.run_as_leader)
+_run_as_leader: Callable[..., Any] = blocking(RecipeMethods.run_as_leader)
 
 
+@overload
 def blocking_run_as_leader(
     self: Blocking[RecipeMethods],
     name: Bytes,
@@ -517,7 +544,27 @@ def blocking_run_as_leader(
     *,
     ttl: Duration = 10.0,
     value: Bytes = "",
-) -> T:
+    stop: None = None,
+) -> T: ...
+@overload
+def blocking_run_as_leader(
+    self: Blocking[RecipeMethods],
+    name: Bytes,
+    function: Callable[[BlockingLeadership], T],
+    *,
+    ttl: Duration = 10.0,
+    value: Bytes = "",
+    stop: Stop,
+) -> T | None: ...
+def blocking_run_as_leader(
+    self: Blocking[RecipeMethods],
+    name: Bytes,
+    function: Callable[[BlockingLeadership], T],
+    *,
+    ttl: Duration = 10.0,
+    value: Bytes = "",
+    stop: Stop | None = None,
+) -> T | None:
     """Run the synchronous `function` while this client is the leader of the election `name`."""
 
     def with_twin(leadership: Leadership) -> T:
@@ -531,7 +578,8 @@ def blocking_run_as_leader(
 
     # `_blocking` runs the function in the caller's thread and makes it awaitable.
     awaitable = cast("Callable[[Leadership], Awaitable[T]]", with_twin)
-    return _run_as_leader(self, name, awaitable, ttl=ttl, value=value)
+    result: T | None = _run_as_leader(self, name, awaitable, ttl=ttl, value=value, stop=stop)
+    return result
 
 
 update_wrapper(blocking_run_as_leader, RecipeMethods.run_as_leader)

@@ -2,20 +2,29 @@
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import Generic, Literal, SupportsIndex, TypeVar
+from functools import update_wrapper
+from typing import Any, Generic, Literal, SupportsIndex, TypeVar, cast
 
 from kvorum._blocking import Blocking, blocking, iterating, plain
-from kvorum._core.scan import Paged
+from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.watch import Places
 from kvorum._operations import as_key
 from kvorum._recipes.methods import RecipeMethods
 from kvorum._recipes.optimistic import ATTEMPTS_MAX
-from kvorum._typed.values import Codec, TypedItem, typed_item
+from kvorum._transactions import transactions
+from kvorum._transactions.transactions import Protocol, Transaction, TransactionMethods
+from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
+from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._typed.view import BlockingTypedView, TypedView
 from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
-from kvorum._types import Bytes, Duration, Item, PutResult, Time, decode_value
+from kvorum._types import Bytes, DeleteResult, Duration, Item, PutResult, Time, decode_value
 
 T = TypeVar("T")
+R = TypeVar("R")
+
+
+class TypedBase(RecipeMethods, TransactionMethods):
+    """The part of `AsyncClient` that a `TypedClient` uses."""
 
 
 class TypedClient(Generic[T]):
@@ -23,10 +32,11 @@ class TypedClient(Generic[T]):
 
     Created by `AsyncClient.typed`; do not construct it directly. It shares that client's
     connections and needs no closing. Each method has the arguments and errors of the `AsyncClient`
-    method of the same name. For other operations, such as `delete`, use the client itself.
+    method of the same name. For other operations, such as `delete_range`, use the client
+    itself.
     """
 
-    def __init__(self, client: RecipeMethods, codec: Codec[T]) -> None:
+    def __init__(self, client: TypedBase, codec: Codec[T]) -> None:
         if not isinstance(codec, Codec):
             # The blocking client wraps callable arguments, so their `repr` would be confusing.
             given = "a class or function" if callable(codec) else repr(codec)
@@ -58,6 +68,40 @@ class TypedClient(Generic[T]):
             key, revision=revision, max_staleness=max_staleness, timeout=timeout
         )
         return typed_item(item, self._codec)
+
+    async def get_many(
+        self,
+        keys: Iterable[Bytes],
+        *,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> KeyDict[TypedItem[T] | None]:
+        """Read many keys concurrently, like `AsyncClient.get_many`.
+
+        Returns:
+            The item for each key, or None for an absent key.
+
+        Example::
+
+            await kv.put("a", "1")
+            items = await kv.typed(JSON).get_many(["a", "b"])
+            assert items["a"].value == 1 and items["b"] is None
+        """
+        items = await self._client.get_many(keys, max_staleness=max_staleness, timeout=timeout)
+        return KeyDict((key, typed_item(item, self._codec)) for key, item in items.items())
+
+    async def delete(self, key: Bytes, *, timeout: Duration | None = None) -> DeleteResult:
+        """Delete a key, like `AsyncClient.delete`.
+
+        Returns:
+            Whether the key existed, and the revision.
+
+        Example::
+
+            await kv.put("size", "3")
+            assert (await kv.typed(JSON).delete("size")).deleted
+        """
+        return await self._client.delete(key, timeout=timeout)
 
     async def put(
         self,
@@ -158,6 +202,52 @@ class TypedClient(Generic[T]):
         item = await self._client.update(key, change, attempts_max=attempts_max, timeout=timeout)
         return typed_item(item, codec)
 
+    def transaction(
+        self, *, protocol: Protocol = "2pc", timeout: Duration | None = None
+    ) -> TypedTransaction[T]:
+        """Create a serializable transaction, like `AsyncClient.transaction`.
+
+        Returns:
+            A `TypedTransaction` to enter with `async with`.
+
+        Example::
+
+            async with kv.typed(JSON).transaction() as t:
+                t.put("hosts", ["db1"])
+        """
+        transaction = self._client.transaction(protocol=protocol, timeout=timeout)
+        return TypedTransaction(transaction, self._codec)
+
+    async def run_transaction(
+        self,
+        function: Callable[[TypedTransaction[T]], Awaitable[R]],
+        *,
+        protocol: Protocol = "2pc",
+        attempts_max: int = transactions.ATTEMPTS_MAX,
+        timeout: Duration | None = None,
+    ) -> R:
+        """Run `function` in a transaction and retry it after conflicts, like
+        `AsyncClient.run_transaction`.
+
+        Returns:
+            The return value of `function`.
+
+        Example::
+
+            async def add_host(t):
+                t.put("hosts", [*(await t.get("hosts")).value, "db2"])
+
+            await kv.put("hosts", '["db1"]')
+            await kv.typed(JSON).run_transaction(add_host)
+        """
+
+        def with_codec(t: Transaction) -> Awaitable[R]:
+            return function(TypedTransaction(t, self._codec))
+
+        return await self._client.run_transaction(
+            with_codec, protocol=protocol, attempts_max=attempts_max, timeout=timeout
+        )
+
     def scan(
         self,
         start: Bytes | None = None,
@@ -191,13 +281,7 @@ class TypedClient(Generic[T]):
             page_size=page_size,
             timeout=timeout,
         )
-
-        async def pages() -> AsyncIterator[Iterable[TypedItem[T]]]:
-            assert isinstance(items, Paged)
-            async for page in items.pages:
-                yield [TypedItem(item, self._codec) for item in page]
-
-        return Paged(pages())
+        return typed_items(items, self._codec)
 
     def watch(
         self,
@@ -269,6 +353,9 @@ class TypedClient(Generic[T]):
         return TypedView(view, self._codec)
 
 
+_run_transaction = blocking(TypedClient[Any].run_transaction)
+
+
 class BlockingTypedClient(Blocking[TypedClient[T]]):
     """Blocking version of `TypedClient`, with the same methods.
 
@@ -276,9 +363,33 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
     """
 
     get = blocking(TypedClient[T].get)
+    get_many = blocking(TypedClient[T].get_many)
+    delete = blocking(TypedClient[T].delete)
     put = blocking(TypedClient[T].put)
     compare_and_set = blocking(TypedClient[T].compare_and_set)
     update = blocking(TypedClient[T].update)
     scan = iterating(TypedClient[T].scan)
     watch = plain(TypedClient[T].watch, BlockingTypedWatch)
     view = plain(TypedClient[T].view, BlockingTypedView)
+    transaction = plain(TypedClient[T].transaction, BlockingTypedTransaction)
+
+    def run_transaction(
+        self,
+        function: Callable[[BlockingTypedTransaction[T]], R],
+        *,
+        protocol: Protocol = "2pc",
+        attempts_max: int = transactions.ATTEMPTS_MAX,
+        timeout: Duration | None = None,
+    ) -> R:
+        """Run the synchronous `function` in a transaction, and retry it after conflicts."""
+
+        def with_twin(t: TypedTransaction[T]) -> R:
+            return function(BlockingTypedTransaction(t, self._thread))
+
+        # `_blocking` runs the function in the caller's thread and makes it awaitable.
+        awaitable = cast("Callable[[TypedTransaction[T]], Awaitable[R]]", with_twin)
+        return _run_transaction(
+            self, awaitable, protocol=protocol, attempts_max=attempts_max, timeout=timeout
+        )
+
+    update_wrapper(run_transaction, TypedClient.run_transaction)

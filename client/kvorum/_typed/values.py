@@ -5,11 +5,12 @@ therefore fails only that access, and never a scan, a watch or a view.
 """
 
 import json
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Generic, Literal, TypeVar
 
+from kvorum._core.scan import Paged
 from kvorum._types import Bytes, Event, Item, decode_value
 
 T = TypeVar("T")
@@ -106,6 +107,17 @@ def typed_item(raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
     is None.
     """
     return None if raw is None else TypedItem(raw, codec)
+
+
+def typed_items(items: AsyncIterator[Item], codec: Codec[T]) -> AsyncIterator[TypedItem[T]]:
+    """Wrap each item of a scan in a `TypedItem`, and keep the scan's pages."""
+
+    async def pages() -> AsyncIterator[Iterable[TypedItem[T]]]:
+        assert isinstance(items, Paged)
+        async for page in items.pages:
+            yield [TypedItem(item, codec) for item in page]
+
+    return Paged(pages())
 
 
 class TypedEvent(Generic[T]):

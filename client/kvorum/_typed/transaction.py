@@ -1,0 +1,111 @@
+"""A transaction whose values a codec converts."""
+
+from collections.abc import AsyncIterator
+from types import TracebackType
+from typing import Generic, Self, TypeVar
+
+from kvorum._blocking import BlockingContext, attribute, blocking, iterating, plain
+from kvorum._transactions.transactions import Transaction
+from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
+from kvorum._types import Bytes
+
+T = TypeVar("T")
+
+
+class TypedTransaction(Generic[T]):
+    """A `Transaction` that reads and writes application objects.
+
+    Created by `TypedClient.transaction`; do not construct it directly. Each method has the
+    arguments and errors of the `Transaction` method of the same name.
+    """
+
+    def __init__(self, transaction: Transaction, codec: Codec[T]) -> None:
+        self._transaction = transaction
+        self._codec = codec
+
+    async def __aenter__(self) -> Self:
+        await self._transaction.__aenter__()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self._transaction.__aexit__(kind, error, traceback)
+
+    @property
+    def id(self) -> str:
+        """The id to pass to `AsyncClient.transaction_outcome`."""
+        return self._transaction.id
+
+    async def get(self, key: Bytes) -> TypedItem[T] | None:
+        """Read a key, including this transaction's own writes.
+
+        Returns:
+            The item, or None if the key is absent.
+
+        Example::
+
+            await kv.put("size", "3")
+            async with kv.typed(JSON).transaction() as t:
+                assert (await t.get("size")).value == 3
+        """
+        return typed_item(await self._transaction.get(key), self._codec)
+
+    def scan(
+        self,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        limit: int = 0,
+        reverse: bool = False,
+    ) -> AsyncIterator[TypedItem[T]]:
+        """Iterate over a range in key order, including this transaction's earlier writes.
+
+        Example::
+
+            async with kv.typed(JSON).transaction() as t:
+                t.put("cart/tea", 1)
+                assert [item.value async for item in t.scan(prefix="cart/")] == [1]
+        """
+        items = self._transaction.scan(start, end, prefix=prefix, limit=limit, reverse=reverse)
+        return typed_items(items, self._codec)
+
+    def put(self, key: Bytes, value: T) -> None:
+        """Encode `value` now, and store it when the transaction commits.
+
+        Example::
+
+            async with kv.typed(JSON).transaction() as t:
+                t.put("hosts", ["db1"])
+            assert (await kv.get("hosts")).json() == ["db1"]
+        """
+        self._transaction.put(key, self._codec.encode(value))
+
+    def delete(self, key: Bytes) -> None:
+        """Delete a key when the transaction commits.
+
+        Example::
+
+            await kv.put("size", "3")
+            async with kv.typed(JSON).transaction() as t:
+                t.delete("size")
+            assert await kv.get("size") is None
+        """
+        self._transaction.delete(key)
+
+
+class BlockingTypedTransaction(BlockingContext[TypedTransaction[T]]):
+    """Blocking version of `TypedTransaction`, with the same methods and properties.
+
+    Created by `BlockingTypedClient.transaction`; do not construct it directly.
+    """
+
+    id = attribute(TypedTransaction[T].id)
+    get = blocking(TypedTransaction[T].get)
+    scan = iterating(TypedTransaction[T].scan)
+    put = plain(TypedTransaction[T].put)
+    delete = plain(TypedTransaction[T].delete)
