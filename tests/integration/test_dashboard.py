@@ -335,3 +335,41 @@ async def test_dashboard_shows_recipes_leases_and_charts(tmp_path: Path) -> None
         await expect(chart.locator(".u-value").nth(1)).to_contain_text("/s")
         await chart.locator(".u-over").hover()
         await expect(chart.locator(".u-cursor-x:not(.u-off)")).to_be_attached()
+
+
+async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> None:
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        page.on("dialog", lambda dialog: dialog.accept())
+        restore = page.get_by_role("button", name="Restore")
+        first = await kv.put(MARKUP, "a\nb\nc")
+        await kv.put(MARKUP, "a\n<b>\nc\nd")
+        await kv.delete(MARKUP)
+        await page.goto("#/keys")
+        await page.get_by_role("button", name="Show recent changes").click()
+        latest = page.locator("#history tbody tr").first
+        await expect(latest.locator("td")).to_contain_text([":", "anonymous", MARKUP, "deleted"])
+        await latest.get_by_role("link").click()
+        await expect(page.locator("#difference del")).to_have_text("- a - <b> - c - d")
+
+        await page.get_by_label("with revision").fill(str(first.revision))
+        await page.get_by_role("button", name="Compare").click()
+        await expect(page.locator("#difference del")).to_have_text(["- <b>", "- d"])
+        await expect(page.locator("#difference ins")).to_have_text(["+ b"])
+        await expect(restore).to_be_hidden()
+
+        await page.reload()
+        await expect(restore).to_be_visible()
+        await kv.put(MARKUP, "theirs")
+        await restore.click()
+        await expect(page.locator("#versions")).to_contain_text("Nothing was written")
+        await expect(page.locator("#difference ins")).to_have_text("+ theirs")
+        assert (await kv.get(MARKUP)).value == b"theirs"
+        await restore.click()
+        await expect(page.locator("#versions")).to_have_count(0)
+        assert (await kv.get(MARKUP)).value == b"a\n<b>\nc\nd"
+
+        await kv.put_many({f"app/{n:02}/{name}": "" for n in range(60) for name in ("host", "id")})
+        await page.goto("#/keys?match=*/host")
+        await page.get_by_role("link", name="Next page").click()
+        names = page.locator(".keys td:first-child")
+        await expect(names).to_have_text([f"app/{n}/host" for n in range(50, 60)])

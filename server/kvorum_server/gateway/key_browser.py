@@ -12,17 +12,22 @@ from kvorum import (
     Conflict,
     DeadlineExceeded,
     Delete,
+    Event,
+    InvalidRequest,
     Item,
     LeaseInfo,
     LevelEntry,
     Unavailable,
 )
-from kvorum._operations import prefix_end
+from kvorum._operations import TO_THE_END, glob_of, prefix_end
 from kvorum_server.gateway.overview import Json
 
 READ_SECONDS = 2.0
 """The timeout of one read. It is short, so that the page stays usable without a quorum."""
 PREVIEW_BYTES = 200
+SEARCH_KEYS_MAX = 10_000
+"""The number of keys that one page of a pattern search examines."""
+PATTERN_BYTES_MAX = 256
 ROWS_MAX = 100
 """The maximum number of versions, leases or keys of a lease in one response."""
 
@@ -58,6 +63,37 @@ async def list_keys(
         items = client.scan(start, end, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS)
         rows = [_row(LevelEntry(item.key, item)) async for item in items]
     return {"items": rows[:limit], "more": len(rows) > limit}
+
+
+async def find_keys(
+    client: AsyncClient, prefix: bytes, pattern: bytes, after: bytes, limit: int
+) -> Json:
+    """Return a page like `list_keys`, of the keys that match `pattern`.
+
+    The page may be short or empty. The next one starts after the key ``last_base64``.
+    """
+    if len(pattern) > PATTERN_BYTES_MAX:
+        raise InvalidRequest(f"the pattern is longer than {PATTERN_BYTES_MAX} bytes; shorten it")
+    first = prefix + after + b"\x00" if after else prefix
+    start, end, matches = glob_of(pattern, first, prefix_end(prefix))
+    found, last, examined = [], b"", 0
+    async for item in client.scan(
+        start,
+        None if end == TO_THE_END else end,
+        limit=SEARCH_KEYS_MAX,
+        keys_only=True,
+        max_staleness=0,
+        timeout=READ_SECONDS,
+    ):
+        last, examined = item.key, examined + 1
+        if matches(last):
+            found.append(last)
+            if len(found) == limit:
+                break
+    items = await client.get_many(found, max_staleness=0, timeout=READ_SECONDS)
+    rows = [_row(LevelEntry(key, one)) for key, one in items.items() if one is not None]
+    more = len(found) == limit or examined == SEARCH_KEYS_MAX
+    return {"items": rows, "more": more, "last_base64": encode(last)}
 
 
 def _row(entry: LevelEntry) -> Json:
@@ -109,11 +145,22 @@ async def _ttl_of(client: AsyncClient, item: Item) -> Json | None:
     return None
 
 
-async def read_history(client: AsyncClient, key: bytes) -> Json:
-    """Return the latest puts and deletes of `key`, newest first, and whether there are more."""
-    events = await client.history(key, limit=ROWS_MAX + 1, timeout=READ_SECONDS)
-    rows = [{"revision": one.revision, "kind": one.kind, **preview(one.value)} for one in events]
-    return {"events": rows[:ROWS_MAX], "more": len(rows) > ROWS_MAX}
+async def read_history(client: AsyncClient, key: bytes | None, prefix: bytes | None) -> Json:
+    """Return the latest changes of `key` or `prefix`, newest first, and whether there are more."""
+    events = await client.history(key, prefix=prefix, limit=ROWS_MAX + 1, timeout=READ_SECONDS)
+    return {"events": list(map(_change, events[:ROWS_MAX])), "more": len(events) > ROWS_MAX}
+
+
+def _change(event: Event) -> Json:
+    return {
+        "revision": event.revision,
+        "kind": event.kind,
+        "key_base64": encode(event.key),
+        "time": None if event.time is None else event.time.isoformat(timespec="milliseconds"),
+        "user": event.user,
+        "expired": event.expired,
+        **preview(event.value),
+    }
 
 
 async def write_key(client: AsyncClient, key: bytes, value: bytes | None, revision: int) -> Json:

@@ -36,8 +36,8 @@ from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 SCRIPTS = (
-    "api bytes charts cluster dashboard dom editor format key keys leases links login nodes "
-    "partitions poller recipes view vendor/uPlot.iife.min"
+    "api bytes charts cluster dashboard diff dom editor format history key keys leases links login "
+    "nodes partitions poller recipes versions view vendor/uPlot.iife.min"
 )
 FILES = {
     "/": ("index.html", "text/html"),
@@ -202,13 +202,14 @@ class Dashboard:
         return {**overview, "user": "" if identity is None else identity.name}
 
     async def _keys(self, request: web.Request, client: AsyncClient) -> Json:
-        page = await key_browser.list_keys(
-            client,
-            _bytes(request, "prefix_base64") or request.query.get("prefix", "").encode(),
-            _bytes(request, "delimiter_base64"),
-            _bytes(request, "after_base64"),
-            _integer(request, "limit", 1, KEYS_MAX, default="100"),
-        )
+        prefix = _bytes(request, "prefix_base64") or request.query.get("prefix", "").encode()
+        after = _bytes(request, "after_base64")
+        limit = _integer(request, "limit", 1, KEYS_MAX, default="100")
+        if pattern := _bytes(request, "match_base64"):
+            page = await key_browser.find_keys(client, prefix, pattern, after, limit)
+        else:
+            delimiter = _bytes(request, "delimiter_base64")
+            page = await key_browser.list_keys(client, prefix, delimiter, after, limit)
         return {**page, "editable": self._is_editable}
 
     async def _key(self, request: web.Request, client: AsyncClient) -> Json:
@@ -251,7 +252,9 @@ def _status_of(error: KvorumError) -> int:
 
 
 async def _history(request: web.Request, client: AsyncClient) -> Json:
-    return await key_browser.read_history(client, _bytes(request, "key_base64"))
+    if "prefix_base64" in request.query:
+        return await key_browser.read_history(client, None, _bytes(request, "prefix_base64"))
+    return await key_browser.read_history(client, _bytes(request, "key_base64"), None)
 
 
 async def _recipes(request: web.Request, client: AsyncClient) -> Json:

@@ -89,3 +89,11 @@ export function toIndentedJson(bytes) {
       (character) => character.split("").map((unit) => `\\u${hex(unit, 4)}`).join(""));
   }).join("");
 }
+
+/** Return the name of the format in which `value` is shown, and its text in that format. */
+export function formatted(value) {
+  const json = toIndentedJson(value);
+  if (json !== null) return ["JSON, indented", json];
+  const text = toPlainText(value);
+  return text === null ? ["escaped", escape(value)] : ["text", text];
+}

@@ -65,7 +65,8 @@ export function nodeCharts() {
   return {
     element: element("div", {}, rate.figure, latency.figure),
     show(activity) {
-      rate.show(activity);
+      // At 0, the red line would cover the line of an idle node.
+      rate.show(activity.map((one) => ({ ...one, refused_per_second: one.refused_per_second || null })));
       // An interval without requests has no latency, so it is a gap in the line.
       latency.show(activity.map((one) => (one.slow_ms ? one : { ...one, median_ms: null, slow_ms: null })));
     },

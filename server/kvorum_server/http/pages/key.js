@@ -1,47 +1,21 @@
 // The view of one key: its whole value, TTL and history.
 
 import { request } from "./api.js";
-import { escape, preview, toBase64Url, toIndentedJson, toPlainText, unescape } from "./bytes.js";
-import { byId, definitions, element, note, table, update } from "./dom.js";
+import { formatted, toBase64Url, unescape } from "./bytes.js";
+import { byId, definitions, element } from "./dom.js";
 import { editor } from "./editor.js";
 import { duration, integer, size } from "./format.js";
+import { historySection } from "./history.js";
 import { breadcrumbs } from "./keys.js";
 import { link } from "./links.js";
+import { versionSection } from "./versions.js";
 import { openView } from "./view.js";
-
-/** Return the name of the format in which `value` is shown, and its text in that format. */
-function formatted(value) {
-  const json = toIndentedJson(value);
-  if (json !== null) return ["JSON, indented", json];
-  const text = toPlainText(value);
-  return text === null ? ["escaped", escape(value)] : ["text", text];
-}
 
 function ttlOf(item, isOldVersion) {
   if (!item.lease) return "none";
   const lease = link("leases", { lease: item.lease }, `lease ${item.lease}`);
   if (item.ttl === null || isOldVersion) return lease;
   return [`${duration(item.ttl.remaining_seconds)} left of ${duration(item.ttl.ttl_seconds)}, `, lease];
-}
-
-/** Create the history section. It loads on request, because a node must search all retained changes. */
-function historySection(parameters, query) {
-  const button = element("button", {}, "Show history");
-  const versions = element("div", { id: "history" });
-  button.addEventListener("click", async () => {
-    update(versions, "Loading …");
-    try {
-      const { events, more } = await request("api/history", query);
-      const rows = events.map((one) => (one.kind === "put"
-        ? [link("key", { ...parameters, revision: one.revision }, integer(one.revision)), element("div", { class: "clamp" }, ...preview(one))]
-        : [integer(one.revision), note("deleted")]));
-      update(versions, rows.length ? table([">revision", "value"], rows, "history") : "No retained versions.",
-        element("p", {}, note(more ? "kvorum history lists the older versions." : "Compaction discards old versions.")));
-    } catch (error) {
-      update(versions, element("p", { class: "failure" }, `Cannot load the history: ${error.message}.`));
-    }
-  });
-  return element("section", {}, element("h2", {}, "History"), button, versions);
 }
 
 export function openKey(parameters) {
@@ -83,6 +57,7 @@ export function openKey(parameters) {
       }))];
     },
   });
-  byId("view").append(valueElement, historySection(parameters, query));
+  byId("view").append(valueElement, ...(revision ? [versionSection(key, revision, delimiter)] : []),
+    historySection(query, delimiter));
   return stop;
 }

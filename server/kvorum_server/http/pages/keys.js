@@ -2,13 +2,15 @@
 
 import { request } from "./api.js";
 import { escape, nameElement, preview, toBase64Url, unescape } from "./bytes.js";
-import { element, note, table } from "./dom.js";
+import { byId, element, note, table } from "./dom.js";
 import { editor } from "./editor.js";
 import { integer } from "./format.js";
+import { historySection } from "./history.js";
 import { link, pager } from "./links.js";
 import { openView, searchForm } from "./view.js";
 
 const PAGE_KEYS = 50;
+const SEARCH_INTERVAL_MS = 30_000;
 const BREADCRUMBS_MAX = 20;
 
 /** Return links to the levels above `path`, followed by its last part. `delimiter` is escaped. */
@@ -28,7 +30,7 @@ export function breadcrumbs(path, delimiter = "/") {
 }
 
 export function openKeys(parameters) {
-  const { prefix = "", delimiter = "/", after = "" } = parameters;
+  const { prefix = "", delimiter = "/", match = "", after = "" } = parameters;
   const path = unescape(prefix);
   const create = editor("New key");
 
@@ -44,22 +46,26 @@ export function openKeys(parameters) {
     ];
   }
 
-  return openView({
-    fixed: [searchForm("keys", { prefix, delimiter }), breadcrumbs(path, delimiter), create.element],
+  const stop = openView({
+    interval: match ? SEARCH_INTERVAL_MS : undefined,
+    fixed: [searchForm("keys", { prefix, delimiter, match }), breadcrumbs(path, delimiter), create.element],
     deniedHint: "Enter a prefix that you may read.",
     load: () => request("api/keys", {
       prefix_base64: toBase64Url(path),
       delimiter_base64: toBase64Url(unescape(delimiter)),
+      match_base64: toBase64Url(unescape(match)),
       after_base64: toBase64Url(unescape(after)),
       limit: PAGE_KEYS,
     }),
-    render({ items, more, editable }) {
+    render({ items, more, last_base64: last, editable }) {
       create.offer(editable ? { key: path, value: "", revision: 0 } : null);
-      const next = more ? escape(atob(items.at(-1).key_base64).slice(path.length)) : null;
+      const next = more ? escape(atob(last ?? items.at(-1).key_base64).slice(path.length)) : null;
       return [
-        items.length ? table(["key", "value", ">revision"], items.map(row), "keys") : "No matching keys.",
+        items.length ? table(["key", "value", ">revision"], items.map(row), "keys") : `No matching keys${more ? " on this page" : ""}.`,
         pager("keys", parameters, next),
       ];
     },
   });
+  byId("view").append(historySection({ prefix_base64: toBase64Url(path) }, delimiter));
+  return stop;
 }

@@ -18,7 +18,7 @@ export function showPartitions(partitions, names) {
     one.nodes.flatMap((name) => [one.down.includes(name) ? failure(`${name} (down)`) : name, " "]),
     integer(one.revision),
   ]);
-  update(byId("partitions"), ring(partitions, names),
+  update(byId("partitions"), ...(partitions.length > 1 ? [ring(partitions, names)] : []),
     element("div", { class: "wide", tabindex: "0", role: "region", "aria-labelledby": "ring-title" },
       table([">partition", "leader", "replicas", ">revision"], rows)));
 }
@@ -26,7 +26,7 @@ export function showPartitions(partitions, names) {
 /** Draw the token ring, with each partition in its leader's colour. */
 function ring(partitions, names) {
   const arcs = partitions.map((one) => {
-    const gap = partitions.length > 1 ? Math.min(0.004, (one.to - one.from) / 5) : 0;
+    const gap = Math.min(0.004, (one.to - one.from) / 5);
     return element("svg:path", {
       d: arc(one.from + gap, one.to - gap), fill: "none", "stroke-width": "22",
       stroke: colour(one.leader, names),
