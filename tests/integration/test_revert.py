@@ -27,7 +27,7 @@ from kvorum._transactions.revert import READ_KEYS_MAX
 from kvorum_cli.commands.revert import PREVIEW_KEYS_MAX
 from kvorum_cli.main import run
 from kvorum_proto.times import parse_time
-from tests.integration.released import RELEASES
+from tests.integration.released import RELEASES, raise_level
 from tests.integration.test_released_data import unpack
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, reusable_cluster, running_cluster
 from tests.kit.guarded import guarded_cluster
@@ -357,3 +357,44 @@ async def test_revert_under_writes_with_leader_killed_midway_restores_all(tmp_pa
         assert not leader.running
         assert conflict.value.keys == (b"app/1999",)
         assert await values(kv, "app/") == written | newer
+
+
+async def test_version_older_than_the_history_is_restored_by_its_revision(kv):
+    good = await kv.put("{old}a", "good")
+    await kv.put("{old}b", "")
+    newest = await kv.put("{old}b", "")
+    await kv.compact(newest.revision, group=(await kv.partition_of("{old}")).group)
+    await kv.put("{old}a", "wrong")
+    assert (await kv.history("{old}a"))[-1].revision == good.revision
+    with pytest.raises(Compacted):
+        await kv.revert("{old}b", to=good.revision)
+    assert (await kv.revert("{old}a", to=good.revision)).changed == 1
+    assert (await kv.get("{old}a")).value == b"good"
+
+
+async def test_first_dated_write_is_reverted_at_the_time_that_the_error_names(tmp_path):
+    options = [*FOUR, "--initial-level", "5"]
+    async with running_cluster(tmp_path, 1, options=options) as cluster:
+        async with cluster.client() as kv:
+            await filled(kv, b"app/", 12)
+            written = await values(kv, "app/")
+        await raise_level(cluster, 6)
+        async with cluster.client() as kv:
+            before = now()
+            await kv.delete_range(prefix="app/")
+            with pytest.raises(Compacted) as raised:
+                await kv.revert(prefix="app/", to=before)
+            oldest = str(raised.value).partition("oldest available time is ")[2].split()[0]
+            await kv.revert(prefix="app/", to=oldest)
+            assert await values(kv, "app/") == written
+
+
+def test_export_of_the_past_reports_keys_whose_lease_has_ended(store, cluster, capsys):
+    store.put("{ended}kept", "1")
+    revision = store.put("{ended}leased", "old", ttl=600).revision
+    store.put("{ended}leased", "new")
+    arguments = ["export", "--prefix", "{ended}", "--at", str(revision)]
+    assert run(["--endpoints", cluster.endpoints, *arguments]) == 0
+    output, errors = capsys.readouterr()
+    assert [json.loads(line)["key"] for line in output.splitlines()] == ["{ended}kept"]
+    assert "omitted 1 key" in errors

@@ -21,7 +21,7 @@ from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.input_files import standard_output
 from kvorum_cli.settings import Command, UserPath, call, settings
 from kvorum_cli.signals import exiting_on_termination
-from kvorum_cli.views.output import discard, key_count, write_json, write_line
+from kvorum_cli.views.output import discard, key_count, write_json, write_line, write_note
 
 BATCH_ITEMS_MAX = 256
 BATCH_BYTES_MAX = 4 << 20
@@ -58,7 +58,7 @@ def export(
 
     def write(client: AsyncClient, writer: ExportWriter) -> Awaitable[int]:
         items = client.scan(prefix=stem, match=pattern, revision=at or 0, max_staleness=stale)
-        return _write(items, Expiries(client, stale), writer)
+        return _write(items, Expiries(client, stale, is_past=bool(at)), writer)
 
     if str(file) == "-":
         _export_to_standard_output(write)
@@ -97,6 +97,8 @@ async def _write(items: AsyncIterator[Item], expiries: Expiries, writer: ExportW
             writer.add(await expiries.entries(batch))
             show(key_count(writer.count), writer.size_bytes, None)
     writer.finish()
+    if expiries.ended:
+        write_note(f"omitted {key_count(expiries.ended)} whose TTL or lease has ended since")
     return writer.count
 
 
@@ -117,7 +119,12 @@ class Expiries:
     share is cached.
     """
 
-    def __init__(self, client: AsyncClient, stale: float | None = None) -> None:
+    def __init__(
+        self, client: AsyncClient, stale: float | None = None, *, is_past: bool = False
+    ) -> None:
+        self._is_past = is_past
+        self.ended = 0
+        """The number of keys of a past state that were omitted because their lease has ended."""
         self._client = client
         self._stale = stale
         self._shared: dict[int, int] = {}
@@ -166,6 +173,9 @@ class Expiries:
                     return Entry(item.key, item.value, ttl)
                 ttl = self._shared.setdefault(lease, ttl)
                 return Entry(item.key, item.value, ttl, str(lease))
+            if self._is_past:
+                self.ended += 1
+                return None
             # Each put with a TTL replaces the key's lease, so the key may still exist.
             current = await self._client.get(item.key, max_staleness=self._stale)
             if current is None or current.lease == lease:

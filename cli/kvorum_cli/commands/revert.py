@@ -71,7 +71,7 @@ def revert(
         sys.stdout.flush()
     if must_ask:
         _confirm()
-    conflict = _apply(plan) if plan.writes and not dry_run else None
+    conflict = _apply(plan, target) if plan.writes and not dry_run else None
     conflicts = conflict.keys if conflict else ()
     written = 0 if dry_run or (conflicts and plan.atomic) else plan.writes - len(conflicts)
     if as_json:
@@ -109,7 +109,7 @@ def _confirm() -> None:
         raise Stop(Exit.REFUSED, "nothing was written")
 
 
-def _apply(plan: Revert) -> RevertConflict | None:
+def _apply(plan: Revert, target: str) -> RevertConflict | None:
     written = 0
 
     async def apply(client: AsyncClient) -> RevertConflict | None:
@@ -134,7 +134,7 @@ def _apply(plan: Revert) -> RevertConflict | None:
         raise Stop(
             stop.code,
             f"the revert stopped after at least {written} of {key_count(plan.writes)}; to finish, "
-            f"run it again with the revision or exact time of the preview: {stop}",
+            f"run it again with the same target ({target}): {stop}",
         ) from None
 
 

@@ -1,7 +1,7 @@
 """Find the revisions at a wall-clock time, and list past changes. From feature level 6."""
 
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -9,7 +9,7 @@ from kvorum._core.results import HISTORY, TIME
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest, SeveralPartitions
 from kvorum._io.caller import Caller
 from kvorum._operations import as_key, as_whole, range_of
-from kvorum._types import Bytes, Duration, Time
+from kvorum._types import Bytes, Duration, Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.times import from_microseconds, parse_time, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX, TIMELINE_LEVEL
@@ -20,12 +20,25 @@ Revisions = dict[int, int]
 
 def as_point(value: int | Time, name: str) -> int | datetime:
     """Validate the argument `name`, which is a revision or a time."""
+    if isinstance(value, float):
+        raise TypeError(f"{name} must be a revision or a time, not float; use a datetime")
     if not isinstance(value, Time):
         return as_whole(value, name)
     try:
         return parse_time(value)
     except ValueError as error:
         raise InvalidRequest(f"{name}: {error}") from None
+
+
+async def item_at(get: Callable[[int], Awaitable[Item | None]], revision: int) -> Item | None:
+    """Return `get(revision)`, also if `revision` is compacted but its version is retained."""
+    try:
+        return await get(revision)
+    except Compacted as error:
+        item = await get(error.oldest_revision)
+        if item is None or item.mod_revision > revision:
+            raise
+        return item
 
 
 def key_or_prefix(key: Bytes | None, prefix: Bytes | None) -> tuple[bytes, bytes]:
@@ -83,6 +96,7 @@ class Timeline:
         results = await self.resolve(to_microseconds(point))
         # Undated revisions precede all dated ones, also those of other groups.
         is_dated = any(one.revision for one in results.values())
+        is_dated |= to_microseconds(point) == _last_undated_us(results.values())
         found = {g: one.revision or is_dated * one.undated_revision for g, one in results.items()}
         if not all(found.values()):
             raise _too_old(point, list(results.values()))
@@ -151,10 +165,14 @@ def _text(time_us: int) -> str:
     return from_microseconds(time_us).isoformat()
 
 
+def _last_undated_us(results: Iterable[TimeResult]) -> int | None:
+    """Return the instant before the first dated write, which follows all undated ones."""
+    return min((one.oldest_us - 1 for one in results if one.oldest_us), default=None)
+
+
 def _too_old(moment: datetime, results: Sequence[TimeResult]) -> Compacted:
     compacted = [one.oldest_us for one in results if not one.revision and not one.undated_revision]
-    first = min((one.oldest_us for one in results if one.oldest_us), default=0)
-    oldest_us = max(compacted, default=0) or first
+    oldest_us = max(compacted, default=0) or _last_undated_us(results)
     oldest = f"is {_text(oldest_us)}" if oldest_us else "will be that of the next write"
     return Compacted(
         f"{moment.isoformat()} is before the retained history; the oldest available time {oldest} "

@@ -11,6 +11,7 @@ from kvorum._errors import (
     Conflict,
     DeadlineExceeded,
     InvalidRequest,
+    KvorumError,
     RevertConflict,
     Unavailable,
 )
@@ -86,7 +87,7 @@ class RevertMethods(KeyValue):
         else:
             with (
                 open(from_backup, "rb")
-                if isinstance(from_backup, str | os.PathLike)
+                if isinstance(from_backup, str | bytes | os.PathLike)
                 else nullcontext(from_backup)
             ) as file:
                 time, wanted = await read_backup(file, timeline)
@@ -107,7 +108,7 @@ class RevertMethods(KeyValue):
 
         A key that was changed after the preview is never overwritten. If `plan.atomic` is true,
         nothing is written then. Otherwise the other keys are written, in several transactions.
-        After any other error, it is safe to call this method or `revert` again.
+        After any other error, it is safe to call this method again, or `revert` with `plan.time`.
 
         Args:
             plan: The result of `revert`.
@@ -136,11 +137,15 @@ class RevertMethods(KeyValue):
             rows = list(plan._spool.read([location]))
             try:
                 conflicts += await self._write_batch(rows, plan.atomic, timeout)
-            except (Unavailable, DeadlineExceeded) as error:
+            except KvorumError as error:
                 if not handled:
                     raise
                 problem = f"{handled - len(conflicts)} of {plan.writes} keys were reverted"
-                raise partly_applied(problem, error) from error
+                problem += f" to {plan.time.isoformat()}" if plan.time else ""
+                if isinstance(error, Unavailable | DeadlineExceeded):
+                    raise partly_applied(problem, error) from error
+                error.add_note(problem)
+                raise
             handled += len(rows)
             if progress is not None and not (conflicts and plan.atomic):
                 reported = progress(handled - len(conflicts))

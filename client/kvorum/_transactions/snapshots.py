@@ -8,11 +8,12 @@ keys at later revisions.
 import math
 from collections.abc import AsyncIterator, Iterable
 from datetime import datetime
+from functools import partial
 
 from kvorum._core.results import GET
 from kvorum._errors import Compacted
 from kvorum._kv.key_value import scan_groups
-from kvorum._kv.timeline import Revisions, Timeline
+from kvorum._kv.timeline import Revisions, Timeline, item_at
 from kvorum._types import Item
 from kvorum_proto.command_pb2 import HistoryEvent, Query
 from kvorum_proto.times import to_microseconds
@@ -38,6 +39,8 @@ async def present(timeline: Timeline) -> AsyncIterator[Item]:
 async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]:
     """Return an iterator over the items at `point`."""
     cut = await timeline.at(point)
+    if isinstance(point, int) and not timeline.range_end:
+        return _version(timeline, point)
     if isinstance(point, int) or len(cut) == 1:
         return _items(timeline, cut, {})
     await timeline.now()
@@ -94,16 +97,26 @@ async def _completion(
             return later
 
 
+async def _get(timeline: Timeline, key: bytes, group: int, revision: int) -> Item | None:
+    query, caller = Query(), timeline.caller
+    query.get.key, query.get.revision = key, revision
+    return await caller.query(caller.dispatcher.route(group), query, GET, timeline.timeout)
+
+
+async def _version(timeline: Timeline, revision: int) -> AsyncIterator[Item]:
+    get = partial(_get, timeline, timeline.key, timeline.groups[0])
+    if item := await item_at(get, revision):
+        yield item
+
+
 async def _items(timeline: Timeline, cut: Revisions, later: Later) -> AsyncIterator[Item]:
     caller, timeout, query = timeline.caller, timeline.timeout, Query()
     query.range.key, query.range.range_end = timeline.key, timeline.range_end
     keys = sorted(later, reverse=True)
 
     async def read_next() -> Iterable[Item]:
-        get = Query()
-        get.get.key = key = keys.pop()
-        group, get.get.revision = later[key]
-        item = await caller.query(caller.dispatcher.route(group), get, GET, timeout)
+        key = keys.pop()
+        item = await _get(timeline, key, *later[key])
         return () if item is None else (item,)
 
     async for page in scan_groups(caller, query, cut, 0, timeout):

@@ -19,6 +19,7 @@ from kvorum import (
     LevelEntry,
     Unavailable,
 )
+from kvorum._kv.timeline import item_at
 from kvorum._operations import TO_THE_END, glob_of, prefix_end
 from kvorum_server.gateway.overview import Json
 
@@ -121,7 +122,9 @@ async def read_key(client: AsyncClient, key: bytes, revision: int) -> Json:
     """
     is_stale = False
     try:
-        item = await client.get(key, revision=revision, timeout=READ_SECONDS)
+        item = await item_at(
+            lambda at: client.get(key, revision=at, timeout=READ_SECONDS), revision
+        )
     except (Unavailable, DeadlineExceeded):
         is_stale = True
         item = await client.get(key, revision=revision, max_staleness=0, timeout=READ_SECONDS)

@@ -31,7 +31,8 @@ export function versionSection(key, revision, delimiter) {
       const isSame = old.item?.value_base64 === later.item?.value_base64;
       update(result, isSame ? element("p", {}, "The values are equal.") : difference(...texts([old.item, later.item])));
       if (isSame || against || !old.editable || old.item === null) return;
-      if (old.item.lease) return result.append(element("p", {}, note("A version with a TTL or lease cannot be restored.")));
+      if (old.item.lease || later.item?.lease)
+        return result.append(element("p", {}, note("A key that has or had a TTL or lease cannot be restored.")));
       restore.hidden = false;
       restore.onclick = () => confirm(`Restore the key ${escape(key)}?`) && write(old.item, later.item?.revision ?? 0);
     } catch (error) {
