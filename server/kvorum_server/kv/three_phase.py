@@ -74,16 +74,7 @@ class Phases:
     pre-committed it.
     """
 
-    __slots__ = (
-        "_group",
-        "_in_doubt",
-        "_overlay",
-        "_patience_ms",
-        "_phases",
-        "_prefix",
-        "_seen_at",
-        "_space",
-    )
+    __slots__ = ("_group", "_in_doubt", "_overlay", "_patience_ms", "_phases", "_prefix", "_space")
 
     def __init__(self, *, group: GroupId, space: int, overlay: Overlay, config: Config) -> None:
         self._group = group
@@ -96,8 +87,6 @@ class Phases:
         """The transactions whose outcome this Raft group's leader is requesting from the other
         participating groups, by transaction id.
         """
-        self._seen_at: dict[bytes, int] = {}
-        """The log time at which this replica, as leader, first found each transaction prepared."""
 
     def __contains__(self, number: bytes) -> bool:
         return number in self._phases
@@ -122,7 +111,6 @@ class Phases:
     def end(self, number: bytes) -> bool:
         """Delete a transaction's three-phase commit state. Return False if it had none."""
         self._in_doubt.pop(number, None)
-        self._seen_at.pop(number, None)
         if self._phases.pop(number, None) is None:
             return False
         self._overlay.delete(self._prefix + number)
@@ -172,9 +160,7 @@ class Phases:
         A transaction is stalled if it has stayed in the same phase for ``transaction_patience_ms``.
         """
         for number, phase in self._phases.items():
-            # The client learns of a prepare only after its replication, which may be slow.
-            since = phase.since if phase.confirmed else self._seen_at.setdefault(number, log_time)
-            if log_time - since < self._patience_ms:
+            if log_time - phase.since < self._patience_ms:
                 continue
             # A group that has not pre-committed may abort on its own. After its pre-commit, the
             # outcome depends on the other participants.

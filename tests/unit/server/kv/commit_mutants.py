@@ -237,8 +237,8 @@ MUTANTS: tuple[tuple[Mutant, bool, int], ...] = (
     (settle_after_first_participant, True, 24),
     (drop_after_pre_commit, True, 4),
     (pre_commit_dropped_transaction, True, 12),
-    (wait_forever_on_forgotten, True, 2721),
-    (treat_forgotten_as_dropped, True, 550),
+    (wait_forever_on_forgotten, True, 1105),
+    (treat_forgotten_as_dropped, True, 8236),
 )
 """The injected bugs, as tuples of (mutant, whether to use three-phase commit, first seed).
 

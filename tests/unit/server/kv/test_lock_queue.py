@@ -221,8 +221,7 @@ def test_backup_overtakes_reservations_and_is_not_dropped_while_reserved(partiti
     partition.reserve("a", partition.updates(b"k"))
     partition.reserve("backup", everything, hold_ms=3000)
     assert not partition.code(prepare("backup", everything, participants=[GROUP, ELSEWHERE]))
-    for elapsed_ms in (0, 2900):
-        assert not list(partition.machine.deferred_requests(partition.stamp + elapsed_ms, ()))
+    assert not list(partition.machine.deferred_requests(partition.stamp + 2900, ()))
     (drop,) = partition.machine.deferred_requests(partition.stamp + 3100, ())
     assert drop.command.HasField("drop")
 

@@ -48,9 +48,9 @@ class Groups:
         last_message = self.coordinator.last_message()
         if last_message is not None:
             self.groups[PRIMARY].do(last_message)
-        for elapsed_ms in [0, *[CONFIG.transaction_patience_ms] * 5]:
+        for _ in range(5):
             for harness in self.groups.values():
-                harness.stamp += elapsed_ms
+                harness.stamp += CONFIG.transaction_patience_ms
                 for deferred in list(harness.machine.deferred_requests(harness.stamp, ())):
                     command = deferred.conclude(self.groups[deferred.group].do(deferred.command))
                     if command is not None:
@@ -119,14 +119,3 @@ def test_pre_commit_after_drop_aborts() -> None:
     with pytest.raises(TransactionAborted, match="nothing was written"):
         groups.round()
     assert groups.end() == [None, None]
-
-
-def test_slow_replication_of_prepare_does_not_count_against_client() -> None:
-    groups, patience_ms = Groups(), CONFIG.transaction_patience_ms
-    groups.round()
-    machine = groups.groups[OTHER].machine
-    applied_at = groups.groups[OTHER].stamp + 3 * patience_ms
-    for log_time in (applied_at, applied_at + patience_ms - 1):
-        assert not list(machine.deferred_requests(log_time, ()))
-    (drop,) = machine.deferred_requests(applied_at + patience_ms, ())
-    assert drop.command.HasField("drop")
