@@ -380,6 +380,12 @@ async def test_first_dated_write_is_reverted_at_the_time_that_the_error_names(tm
             written = await values(kv, "app/")
         await raise_level(cluster, 6)
         async with cluster.client() as kv:
+
+            async def knows_level():
+                await kv.get("any")
+                return kv._caller.dispatcher.directory.level == 6
+
+            await eventually(knows_level, "the node reports the new level")
             before = now()
             await kv.delete_range(prefix="app/")
             with pytest.raises(Compacted) as raised:
