@@ -15,11 +15,14 @@ from kvorum_server.clients.client_streams import ClientStream
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.transport.remote_caller import RemoteCaller
 from tests.simulator.world.frames import ClientBytes
-from tests.simulator.world.scheduler import Action, Scheduler
+from tests.simulator.world.scheduler import MILLISECOND, Action, Scheduler
 from tests.simulator.world.streams import Stream, StreamFrame, send_reset
 
 UNCONFIRMED_MAX = 3
 """The number of unacknowledged frames to a client above which output waits."""
+
+DELAY_PER_FRAME = 5 * MILLISECOND
+"""The network delay that adds a frame to that window, so that the window adds no latency."""
 
 USER = Identity(1, "everybody")
 """The user of all clients and of the operator when auth is enabled."""
@@ -47,6 +50,7 @@ class ClientLinks:
 
     core: NodeCore
     scheduler: Scheduler
+    delay: int
     send: Callable[[int, ClientBytes], None]
     when_running: Callable[[Action], None]
     """A function that schedules an action without delay.
@@ -123,7 +127,8 @@ class ClientLinks:
         if self._connections.get(stream_key) is not connection:
             return
         served, transport = connection.served, connection.transport
-        while served.is_due and (transport is None or transport.unconfirmed <= UNCONFIRMED_MAX):
+        window = UNCONFIRMED_MAX + self.delay // DELAY_PER_FRAME
+        while served.is_due and (transport is None or transport.unconfirmed <= window):
             for data in served.frames():
                 if transport is None:
                     self.send(stream_key[0], data)

@@ -170,6 +170,7 @@ class Node:
         self.clients = ClientLinks(
             core=self.core,
             scheduler=self.world.scheduler,
+            delay=self.world.network.delay_min,
             send=lambda client, frame: self.world.network.send(self.number, client, frame),
             when_running=self.when_running,
         )
