@@ -4,6 +4,7 @@ Each round measures both systems back to back and yields one ratio, so slow chan
 the machine cancel out. The order is reversed in every second round.
 """
 
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from statistics import median
@@ -11,6 +12,8 @@ from statistics import median
 from bench.load import Measurement
 
 Run = Callable[[], Awaitable[Measurement]]
+
+EMPTY_ROUNDS_MAX = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,17 @@ class Comparison:
         )
 
 
+async def _measure(label: str, run: Run) -> Measurement:
+    """Call `run`, and retry it if the round ended before its first call."""
+    result = await run()
+    for _ in range(EMPTY_ROUNDS_MAX):
+        if result.operations or result.failures:
+            break
+        print(f"{label}: no call completed; repeating the round", file=sys.stderr)
+        result = await run()
+    return result
+
+
 async def compare(
     name: str, run: Run, baseline_name: str, run_baseline: Run, rounds: int
 ) -> Comparison:
@@ -45,7 +59,7 @@ async def compare(
     sides = [(name, run, measured), (f"{name} ({baseline_name})", run_baseline, baseline)]
     for _ in range(rounds):
         for label, side, results in sides:
-            result = await side()
+            result = await _measure(label, side)
             assert not result.failures, f"{label}: {result.failures} calls failed"
             assert result.operations, f"{label}: no call completed; increase --seconds"
             results.append(result)
