@@ -23,6 +23,7 @@ DATA_COMMANDS = (
     "ls",
     "du",
     "history a",
+    "revert a --to 1 --dry-run",
     "export {directory}/exported.jsonl",
     "import {directory}/keys.jsonl",
     "cas b --expect-absent --set 1",
