@@ -138,10 +138,11 @@ async def test_no_job_is_lost_when_consumers_and_leaders_crash(tmp_path: Path) -
             await programs[1].line()
             programs[1].kill()
 
-            async def is_empty() -> bool:
-                return await queue.size() == 0
+            async def has_shrunk() -> bool:
+                return await queue.size() < size
 
-            await eventually(is_empty, "every job is done")
+            while size := await queue.size():
+                await eventually(has_shrunk, f"one of {size} jobs is done")
             done = [item async for item in kv.scan(prefix="done/")]
             assert [item.key.decode() for item in done] == [f"done/{job}" for job in jobs]
             assert sum(int(item.value) > 1 for item in done) <= 2, "only interrupted jobs rerun"
