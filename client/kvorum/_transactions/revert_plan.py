@@ -49,7 +49,7 @@ class Spool:
 
 
 class RevertStep(NamedTuple):
-    """What a revert does with one key.
+    """The action of a revert for one key.
 
     Returned by `Revert.steps`; users do not construct it.
 
