@@ -32,6 +32,27 @@ async def test_space_of_compacted_deletes_returns_on_a_quiet_node(tmp_path, leve
         await eventually(has_returned, "the space has returned")
 
 
+async def test_space_of_a_state_that_a_snapshot_replaced_returns(tmp_path):
+    options = ["--log-retention-bytes", "0", "--log-tail-entries", "0"]
+    async with running_cluster(tmp_path, options=options) as cluster, cluster.client() as kv:
+        await kv.put_many({f"old/{number}": os.urandom(400 * KIB) for number in range(30)})
+        await cluster.caught_up()
+        await kv.reclaim_space()
+        assert await file_bytes(cluster, kv) > 11 * MIB
+        cluster.nodes[0].kill()
+        await kv.delete_range(prefix="old/")
+        await kv.compact((await kv.put("kept", "value")).revision)
+        await kv.reclaim_space()
+        cluster.start()
+        await cluster.caught_up()
+
+        async def has_returned():
+            return await file_bytes(cluster, kv) < MIB
+
+        await eventually(has_returned, "the space has returned")
+        assert "snapshot installed" in cluster.nodes[0].log
+
+
 async def test_queue_that_filled_the_quota_can_be_drained(tmp_path):
     options = ["--storage-quota-bytes", "1MiB"]
     async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:

@@ -3,7 +3,7 @@
 A node normally frees this space gradually. On request, it finishes deleting the compacted history,
 takes a checkpoint, and rewrites the storage engine's files in a thread. It keeps serving meanwhile.
 The work belongs to the node, so it continues if the client disconnects. A node starts it without a
-request if it exceeds its storage quota, or if deleted history fills much of its files.
+request if it exceeds its storage quota, or if deleted rows fill much of its files.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.status import Status
+from kvorum_server.types import CATALOG_GROUP
 
 POLL_SECONDS = 0.01
 PROGRESS_SECONDS = 0.25
@@ -137,6 +138,8 @@ class ReclaimService:
         if self._runs or asyncio.get_running_loop().time() < self._pause_until:
             return
         manager = self._manager
+        spaces = [one.space for one in manager.replicas.values() if one.group != CATALOG_GROUP]
+        manager.cleanup.garbage_bytes += self._engine.take_dropped_bytes(spaces)
         if manager.cleanup.is_rewrite_due(self._engine.data_size().file_bytes) or (
             manager.quota.is_exceeded and self._compacted_revisions() != self._reclaimed
         ):

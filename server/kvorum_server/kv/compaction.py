@@ -206,6 +206,9 @@ class Cleaner:
                 self.freed_bytes += len(replaced_key) + len(replaced)
                 if previous < 0 and replaced:
                     self.freed_bytes += value_bytes(replaced[-REFERENCE_BYTES:])
+            elif previous <= self._cleared_revision:
+                # That event is already deleted, so the history row has the value.
+                self.freed_bytes += max(0, len(overlay.get(replaced_key) or b"") - len(version))
             overlay.delete(replaced_key)
         if previous < 0:
             overlay.delete(value_row_key(self._space, -previous, escaped))

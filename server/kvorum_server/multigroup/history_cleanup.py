@@ -24,7 +24,7 @@ class HistoryCleanup:
         compacted history is left.
         """
         self.garbage_bytes = 0
-        """An estimate of the deleted history that RocksDB's files still hold."""
+        """An estimate of the deleted history and replicas that RocksDB's files still hold."""
         self._is_idle = True
 
     def advance(self) -> bool:

@@ -13,7 +13,7 @@ import resource
 import shutil
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from weakref import WeakSet
 
@@ -139,6 +139,7 @@ class RocksEngine:
         self._flushing = threading.RLock()
         self._manual_compaction = ManualCompaction(self._database)
         self._gaps = Gaps()
+        self._dropped: list[int] = []
         self._writes = 0
         self._closed = False
         try:
@@ -273,6 +274,23 @@ class RocksEngine:
         except Exception as error:
             raise _failure("write", self._directory, error) from error
         self._space.count_dropped(start)
+        self._dropped.append(space)
+
+    def take_dropped_bytes(self, live_spaces: Collection[int]) -> int:
+        """Estimate the size in the files of the spaces that were dropped since the last call.
+
+        A file is assumed to be divided equally among the `live_spaces` in its key range.
+        """
+        dropped, self._dropped, size = self._dropped, [], 0
+        for file in self._database.live_files() if dropped else ():
+            first, last = file["start_key"][:SPACE_BYTES], file["end_key"][:SPACE_BYTES]
+            gone, live = (
+                sum(first <= space_prefix(space) <= last for space in spaces)
+                for spaces in (dropped, live_spaces)
+            )
+            # Not the sum, because a live space may have replaced a dropped one after this file.
+            size += file["size"] * gone // max(1, gone, live)
+        return size
 
     def spaces(self) -> list[int]:
         """Return the numbers of the key prefixes that have rows, in ascending order. Each replica

@@ -63,6 +63,18 @@ def test_slice_of_large_values_is_bounded_in_bytes() -> None:
     assert count(harness, Table.EVENT) == 18
 
 
+@pytest.mark.parametrize(("new_bytes", "freed_bytes"), [(0, 900), (900, 0)])
+def test_overwrite_of_a_compacted_value_counts_as_freed_if_it_shrinks(new_bytes, freed_bytes):
+    harness = Harness()
+    harness.put(b"a", bytes(900))
+    compact(harness, harness.put(b"b", b""))
+    clear_all(harness)
+    harness.machine.cleaner.freed_bytes = 0
+    compact(harness, harness.put(b"a", bytes(new_bytes)))
+    clear_all(harness)
+    assert harness.machine.cleaner.freed_bytes == pytest.approx(freed_bytes, abs=100)
+
+
 def test_a_deleted_key_leaves_nothing() -> None:
     harness = Harness()
     harness.put(b"a", b"1")

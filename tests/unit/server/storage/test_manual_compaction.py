@@ -51,6 +51,18 @@ def rows_of(engine: RocksEngine) -> dict[bytes, bytes]:
     return dict(engine.scan(space_prefix(1), space_prefix(2)))
 
 
+def test_dropped_space_counts_once_with_its_share_of_the_files(engine: RocksEngine) -> None:
+    own = engine.data_size().file_bytes
+    engine.write({space_prefix(space) + b"other": VALUE * 10 for space in (1, 2, 3)})
+    engine.flush()
+    shared = engine.data_size().file_bytes - own
+    engine.write({space_prefix(2): VALUE})
+    engine.flush()
+    engine.drop(1)
+    assert engine.take_dropped_bytes([2, 3, 4]) == pytest.approx(own + shared / 2, abs=4 * KIB)
+    assert engine.take_dropped_bytes([2, 3, 4]) == 0
+
+
 def test_compaction_returns_the_space_of_deleted_rows(engine: RocksEngine) -> None:
     assert engine.stats().disk_bytes == engine.data_size().file_bytes > 2 * KEPT_BYTES
     assert engine.compact(lambda: PLENTY_BYTES)
