@@ -37,6 +37,9 @@ class History:
         self.acknowledged = 0
         self.errors: list[KvorumError] = []
         """Errors that reached the clients after all retries by the SDK."""
+        self.may_grow = asyncio.Event()
+        """Clearing this event holds the clients."""
+        self.may_grow.set()
 
     async def record(
         self, client: int, operation: Operation, run: Callable[[], Awaitable[Outcome]]
@@ -83,6 +86,7 @@ async def work(
             case _:
                 await history.record(client, Get(key), partial(_get, kv, key))
         await asyncio.sleep(pause)
+        await history.may_grow.wait()
 
 
 @contextlib.asynccontextmanager

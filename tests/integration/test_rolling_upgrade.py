@@ -9,8 +9,9 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,6 +27,7 @@ from tests.integration.history import History, working
 from tests.integration.released import RELEASES, Release, raise_level, wait_for_level
 from tests.integration.upgrade_load import ACCOUNTS, LARGE, number_in
 from tests.kit.cluster import (
+    POLL_SECONDS,
     Cluster,
     NodeProcess,
     eventually,
@@ -39,10 +41,11 @@ pytestmark = pytest.mark.timeout(900)
 
 CATALOG = 0
 GROUPS = (CATALOG, 1, 2)
+HOLD_AFTER_SECONDS = 5.0
 OPTIONS = (
     *("--partitions", "2"),
     # The log is short, so that a stopped node soon needs a snapshot.
-    *("--checkpoint-entries", "100", "--log-tail-entries", "20"),
+    *("--checkpoint-entries", "40", "--log-tail-entries", "10"),
     # The test chooses the leaders.
     *("--preferred-leader-wait-ms", "3600000"),
 )
@@ -163,6 +166,29 @@ class Operator:
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr
 
+    async def catch_up(self, condition: Callable[[], Awaitable[bool]], description: str) -> None:
+        """Wait for a condition that needs current followers. Hold the load if that takes long.
+
+        A node reads a gRPC stream that it dialled one message at a time, in every release. Without
+        spare CPU time it can stay seconds behind the majority for as long as the load runs.
+        """
+        deadline = time.monotonic() + HOLD_AFTER_SECONDS
+        while time.monotonic() < deadline:
+            if await condition():
+                return
+            await asyncio.sleep(POLL_SECONDS)
+        self.tell_loads("hold")
+        self.history.may_grow.clear()
+        try:
+            await eventually(condition, description)
+        finally:
+            self.tell_loads("resume")
+            self.history.may_grow.set()
+
+    def tell_loads(self, command: str) -> None:
+        for load in self.loads:
+            load.input.write(f"{command}\n".encode())
+
     async def verify(self) -> None:
         """Compare the replicas until all three have responded in each group."""
         groups = await self.groups(self.cluster.nodes[0])
@@ -173,7 +199,7 @@ class Operator:
             assert done.returncode != Exit.CONFLICT, done.stdout + done.stderr
             return len(re.findall(r"(?m): equal \(\w+\)$", done.stdout)) == len(groups)
 
-        await eventually(are_equal, "all replicas report equal states")
+        await self.catch_up(are_equal, "all replicas report equal states")
 
     async def wait_until_healthy(self) -> None:
         async def is_healthy() -> bool:
@@ -181,13 +207,12 @@ class Operator:
             lags = re.findall(r"(?m)^n\d .* (\d+|-) +[\d.]+ [kMG]?B +healthy$", done.stdout)
             return len(lags) == 3 and all(lag == "-" or int(lag) < 100 for lag in lags)
 
-        await eventually(is_healthy, "'kvorum status' shows every node as healthy")
+        await self.catch_up(is_healthy, "'kvorum status' shows every node as healthy")
 
     async def expect_progress(self) -> None:
         """Wait until every workload of every client has completed new requests."""
         target = self.history.acknowledged + 10
-        for load in self.loads:
-            load.input.write(b"\n")
+        self.tell_loads("progress")
         for load in self.loads:
             assert await load.line() == "ok"
 
@@ -213,7 +238,7 @@ class Operator:
             await asyncio.gather(*map(transfer, missing))
             return not missing
 
-        await eventually(is_leader, f"{node.name} leads")
+        await self.catch_up(is_leader, f"{node.name} leads")
 
     async def stop(self, node: NodeProcess) -> None:
         version = (await self.kv.status(node.address)).version
@@ -251,6 +276,7 @@ class Operator:
             await self.lead(other, [CATALOG])
 
         async def is_compacted() -> bool:
+            await self.expect_progress()
             found = [one for other in others for one in (await self.groups(other)).values()]
             return all(one.log_first > last_indexes[one.group] + 1 for one in found)
 
@@ -323,7 +349,7 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
         cluster.client() as kv,
         load_process(old, cluster.endpoints, "old") as old_load,
         load_process(None, cluster.endpoints, "new", cluster.transport) as new_load,
-        working([cluster.client(), cluster.client()], history, pause=0.03),
+        working([cluster.client(), cluster.client()], history, pause=0.1),
     ):
         assert await old_load.line() == release.version
         assert await new_load.line() == kvorum.__version__

@@ -3,9 +3,10 @@
 Usage: ``python upgrade_load.py ENDPOINTS NAME [TRANSPORT]``. It imports nothing but `kvorum`, and
 uses only the API of 0.1.0. Several instances share the accounts, the lock and the counters.
 
-The program prints its version. For each line of input, it waits until every workload has made
-progress and prints "ok". At the end of the input, it checks its watch and prints its acknowledged
-writes to shared keys as JSON. Any failed request or check ends the program with a traceback.
+The program prints its version and reads commands. "hold" and "resume" stop and restart the load.
+"progress" waits until every workload has made progress and prints "ok". At the end of the input,
+the program checks its watch and prints its acknowledged writes to shared keys as JSON. Any failed
+request or check ends it with a traceback.
 """
 
 import asyncio
@@ -22,6 +23,8 @@ import kvorum
 
 TIMEOUT_SECONDS = 60.0
 PAUSE_SECONDS = 0.02
+REST_SECONDS = 0.4
+"""The mean extra pause between rounds, unless the test is waiting for progress."""
 LARGE = 8192
 SIZES = (20, 1023, 1024, LARGE, 5 * LARGE)
 ACCOUNTS = [f"account/{number}" for number in range(16)]
@@ -42,6 +45,8 @@ class Load:
         self.kv, self.name, self.pairs = kv, name, pairs
         self.random = random.Random(name)
         self.is_stopping = False
+        self.is_awaited, self.may_run = asyncio.Event(), asyncio.Event()
+        self.may_run.set()
         self.rounds: Counter[str] = Counter()
         self.written: defaultdict[bytes, list[Change]] = defaultdict(list)
         self.watched: defaultdict[bytes, list[Change]] = defaultdict(list)
@@ -127,6 +132,10 @@ class Load:
             self.rounds[workload.__name__] += 1
             # On a slow machine, a fixed pause would let one client win every conflict.
             await asyncio.sleep(min(1.0, PAUSE_SECONDS + time.monotonic() - started))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self.random.uniform(0, 2 * REST_SECONDS)):
+                    await self.is_awaited.wait()
+            await self.may_run.wait()
 
     async def follow(self, watch: kvorum.Watch) -> None:
         """Record the events of this client's keys, and check their previous values."""
@@ -152,10 +161,17 @@ class Load:
         async with watch, asyncio.TaskGroup() as tasks:
             follower = tasks.create_task(self.follow(watch))
             workers = [tasks.create_task(self.repeat(workload)) for workload in workloads]
-            while await commands.readline():
-                # The first round may have started before the command.
-                await self.wait_for({name: self.rounds[name] + 2 for name in names})
-                print("ok", flush=True)
+            async for command in commands:
+                if command == b"hold\n":
+                    self.may_run.clear()
+                elif command == b"resume\n":
+                    self.may_run.set()
+                else:
+                    self.is_awaited.set()
+                    # The first round may have started before the command.
+                    await self.wait_for({name: self.rounds[name] + 2 for name in names})
+                    self.is_awaited.clear()
+                    print("ok", flush=True)
             self.is_stopping = True
             await asyncio.gather(*workers)
             await self.wait_for({"watch": self.rounds["write"]})
