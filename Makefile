@@ -36,7 +36,8 @@ PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 # PYTHONPATH also reaches the processes that the tests start.
 ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
 FLOOD_TESTS   := tests/integration/test_grpc_bounds.py
-PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak docs/examples
+CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract
+PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak tests/unit docs/examples
 
 WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 ARGS      ?=
@@ -162,13 +163,14 @@ test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and 
 	@$(PYTEST) --numprocesses auto $(ARGS)
 
 .PHONY: simulations
-simulations: $(INSTALLED) ## Run the slow tests that start no cluster: mutants, scenarios and long unit tests
-	@$(PYTEST) --numprocesses auto -m slow $(addprefix --ignore ,$(PROCESS_TESTS)) $(ARGS)
+simulations: $(INSTALLED) ## Run the simulator's mutants and scenarios
+	@$(PYTEST) --numprocesses auto -m slow tests/simulator $(addprefix --ignore ,$(CORE_TESTS)) $(ARGS)
 
 # These tests wait much of the time, so they get more workers than there are cores.
 .PHONY: clusters
 clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
-	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) --ignore $(FLOOD_TESTS) $(ARGS)
+	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) \
+	  $(addprefix --ignore ,$(CORE_TESTS) $(FLOOD_TESTS)) $(ARGS)
 
 # These tests saturate a node, and time out if other tests compete for the CPU.
 .PHONY: floods
@@ -188,8 +190,7 @@ etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clien
 # mypyc changes the semantics of some Python constructs. The client and CLI are never compiled.
 .PHONY: compiled
 compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simulator tests on the compiled core
-	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" \
-	  tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract $(ARGS)
+	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" $(CORE_TESTS) $(ARGS)
 
 .PHONY: oldest
 oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows

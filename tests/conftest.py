@@ -123,6 +123,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if _is_slow(item) and not item.get_closest_marker("essential"):
             item.add_marker(pytest.mark.slow)
+        if config.getoption("timeout") == 0:  # markers would override the option
+            item.add_marker(pytest.mark.timeout(0), append=False)
     ranks = {path: rank for rank, path in enumerate(LONGEST_FILES)}
     items.sort(key=lambda item: ranks.get(item.nodeid.partition("::")[0], len(ranks)))
 
