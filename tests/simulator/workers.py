@@ -25,7 +25,10 @@ from tests.simulator.scenarios.registry import run_scenario
 from tests.simulator.simulation import Report, run_seed
 
 RUN_SECONDS_MAX = 300
-"""The real-time limit for a run, which normally takes about a second."""
+"""The CPU time limit for a run, which normally takes a few seconds."""
+
+STALE_MUTANT_ERRORS = ("TypeError:", "AttributeError:", "NameError:")
+"""Failures which show that a mutant no longer fits the code that it patches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +87,7 @@ def workers(jobs: int) -> Iterator[ProcessPoolExecutor]:
 def _prepare() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     threading.Thread(target=_exit_with_parent, daemon=True).start()
-    signal.signal(signal.SIGALRM, _raise_timeout)
+    signal.signal(signal.SIGPROF, _raise_timeout)
 
 
 def _exit_with_parent() -> None:
@@ -96,7 +99,7 @@ def _exit_with_parent() -> None:
 
 
 def _raise_timeout(signal_number: int, frame: FrameType | None) -> None:
-    raise TimeoutError(f"the run did not finish within {RUN_SECONDS_MAX} s of real time")
+    raise TimeoutError(f"the run did not finish within {RUN_SECONDS_MAX} s of CPU time")
 
 
 def run_one(
@@ -108,7 +111,7 @@ def run_one(
     the default workload if it is empty.
     """
     began = time.monotonic()
-    signal.alarm(RUN_SECONDS_MAX)
+    signal.setitimer(signal.ITIMER_PROF, RUN_SECONDS_MAX)
     try:
         if mutant_name:
             report = mutant(mutant_name).run(seed, profile(profile_name))
@@ -117,7 +120,7 @@ def run_one(
         else:
             report = run_seed(seed, profile=profile(profile_name))
     finally:
-        signal.alarm(0)
+        signal.setitimer(signal.ITIMER_PROF, 0)
     return _outcome(report, time.monotonic() - began)
 
 
@@ -128,6 +131,8 @@ def search_mutant(mutant_name: str, seeds: Iterable[int], profile_name: str) -> 
     for seed in seeds:
         tried += 1
         failure = run_one(seed, profile_name, mutant_name).failure
+        if failure.startswith(STALE_MUTANT_ERRORS):
+            return MutantSearch(mutant_name, None, tried, failure, time.monotonic() - began)
         if (
             failure
             and not run_one(seed, profile_name, scenario=mutant(mutant_name).scenario).failure

@@ -88,7 +88,8 @@ def test_profile_without_mutant_passes(
 def test_mutant_is_detected(broken: Mutant, searches: dict[str, Future[MutantSearch]]) -> None:
     found = searches[broken.name].result()
     assert found.seed is not None, (
-        f"{broken.name} was not detected in {SEEDS_MAX} seeds of {broken.profile.__name__}"
+        found.failure
+        or f"{broken.name} was not detected in {SEEDS_MAX} seeds of {broken.profile.__name__}"
     )
     print(f"{broken.name}: seed {found.seed}, {found.seconds:.1f} s: {found.failure}")
 
