@@ -307,7 +307,7 @@ async def test_editor_writes_only_the_revision_that_it_showed(tmp_path: Path) ->
 
 
 async def test_dashboard_shows_recipes_leases_and_charts(tmp_path: Path) -> None:
-    async with dashboard(tmp_path) as (page, kv):
+    async with dashboard(tmp_path, "--partitions", "1") as (page, kv):
         results = page.locator("#results")
         async with kv.lock("nightly", owner="ann"):
             waiter = asyncio.create_task(kv.lock("nightly", owner="bob").acquire())
@@ -335,6 +335,8 @@ async def test_dashboard_shows_recipes_leases_and_charts(tmp_path: Path) -> None
         await expect(chart.locator(".u-value").nth(1)).to_contain_text("/s")
         await chart.locator(".u-over").hover()
         await expect(chart.locator(".u-cursor-x:not(.u-off)")).to_be_attached()
+        await expect(page.locator("#partitions tbody tr")).to_have_count(1)
+        await expect(page.locator("#ring")).to_have_count(0)
 
 
 async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> None:
@@ -367,6 +369,12 @@ async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> Non
         await restore.click()
         await expect(page.locator("#versions")).to_have_count(0)
         assert (await kv.get(MARKUP)).value == b"a\n<b>\nc\nd"
+
+        plain = await kv.put("session", "plain")
+        await kv.put("session", "leased", ttl=600)
+        await page.goto(f"#/key?key=session&revision={plain.revision}")
+        await expect(page.locator("#versions")).to_contain_text("cannot be restored")
+        await expect(restore).to_be_hidden()
 
         await kv.put_many({f"app/{n:02}/{name}": "" for n in range(60) for name in ("host", "id")})
         await page.goto("#/keys?match=*/host")
