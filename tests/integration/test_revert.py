@@ -270,6 +270,16 @@ def test_command_previews_asks_and_reports_conflicts(kvorum, store, monkeypatch)
     assert store.get("cli").value == b"old"
 
 
+@pytest.mark.parametrize("option", [(), ("--prefix",)])
+def test_command_points_out_a_mistyped_key(store, cluster, capsys, option):
+    store.put_many({f"typed{suffix}": "" for suffix in ("", *range(40))})  # in all partitions
+    arguments = ["--endpoints", cluster.endpoints, "revert", "--to", now().isoformat(), *option]
+    assert run([*arguments, "typed"]) == 0
+    assert capsys.readouterr().err == ""
+    assert run([*arguments, "tpyed"]) == 0
+    assert "no key matches tpyed" in capsys.readouterr().err
+
+
 def test_command_shortens_long_preview_unless_dry_run(kvorum, store):
     before = now().isoformat()
     store.put_many({f"long/{number}": "" for number in range(PREVIEW_KEYS_MAX + 3)})

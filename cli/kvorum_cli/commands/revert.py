@@ -18,7 +18,14 @@ from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
 from kvorum_cli.settings import Command, call, settings
-from kvorum_cli.views.output import escape, json_field, key_count, write_line, write_stderr
+from kvorum_cli.views.output import (
+    escape,
+    json_field,
+    key_count,
+    write_line,
+    write_note,
+    write_stderr,
+)
 
 PREVIEW_KEYS_MAX = 40
 
@@ -64,6 +71,8 @@ def revert(
     ):
         plan = call(lambda kv: kv.revert(name, prefix=stem, to=to, from_backup=file, dry_run=True))
     target = plan.time.isoformat() if plan.time else f"revision {to}"
+    if not (plan.writes or plan.skipped) and not call(lambda kv: _exists(kv, name, stem)):
+        write_note(f"no key matches {escape(name or stem or b'')}, now or in the earlier state")
     must_ask, as_json = plan.writes and not (dry_run or yes), settings().json
     if must_ask or not as_json:
         write = (lambda line: write_stderr(f"{line}\n")) if as_json else write_line
@@ -83,6 +92,10 @@ def revert(
             write_line(f"reverted {key_count(written)}")
     if conflict:
         raise Stop(Exit.CONFLICT, f"conflict: {conflict}")
+
+
+async def _exists(kv: AsyncClient, key: bytes | None, prefix: bytes | None) -> bool:
+    return bool(await (kv.count(prefix=prefix) if key is None else kv.get(key)))
 
 
 def _preview(plan: Revert, target: str, limit: int | None, write: Callable[[str], None]) -> None:
