@@ -24,10 +24,17 @@ from kvorum_server.kv.large_values import (
 )
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.mvcc import NOT_CACHED
-from kvorum_server.kv.rows import LEASE_ID
+from kvorum_server.kv.rows import EVENT_KEY, LEASE_ID, POINTER, REVISION, REVISION_MAX, HistoryKind
 from kvorum_server.kv.sweep import key_weight, sweep_keys_max
 from kvorum_server.storage.overlay import Overlay
-from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_prefix, table_range
+from kvorum_server.storage.rows import (
+    PREFIX_BYTES,
+    Table,
+    escape,
+    table_end,
+    table_prefix,
+    table_range,
+)
 from kvorum_server.storage.time_slice import TimeSlice
 from kvorum_server.types import DiskRead, GroupId
 
@@ -46,7 +53,7 @@ Wanted = tuple[bytes, bool]
 
 
 class Scan:
-    """The first `rows_max` rows of [start, end), of the current table or of a lease's keys."""
+    """The first `rows_max` rows of [start, end): current rows, a lease's keys, or history."""
 
     __slots__ = (
         "bytes_left",
@@ -152,7 +159,11 @@ class Prefetcher:
 
     def _add_txn(self, txn: Txn) -> None:
         for compare in txn.compares[:]:
-            self._add_range(compare.key, compare.range_end, compare.HasField("value"), True)
+            scan = self._add_range(compare.key, compare.range_end, compare.HasField("value"), True)
+            if scan is not None and scan.needs_values:
+                # Unlike a range read, a compare does not stop after one page.
+                scan.rows_left, scan.bytes_left = scan.warm_left, HELD_BYTES_MAX
+                scan.warm_left = 0
         self._add_operations(txn.success[:])
         self._add_operations(txn.failure[:])
 
@@ -177,6 +188,14 @@ class Prefetcher:
                 if query.limit and not query.count_only:
                     scan.rows_left = min(scan.rows_left, query.limit)
                 scan.reverse = query.reverse
+            elif 0 < query.revision < REVISION_MAX:
+                self._add_past_version(query.key, query.revision)
+
+    def _add_past_version(self, key: bytes, revision: int) -> None:
+        start = table_prefix(self.space, Table.HISTORY) + escape(key)
+        scan = Scan(start, start + REVISION.pack(revision + 1), 1)
+        scan.reverse = True
+        self._scans.append(scan)
 
     def _add_range(
         self, key: bytes, range_end: bytes, needs_values: bool, is_whole: bool = False
@@ -271,8 +290,10 @@ class Prefetch:
             elif row_key.startswith(prefix):
                 self._keep(row_key, row, scan.needs_values)
                 scan.bytes_left -= _size_of(row) if scan.needs_values else len(row)
-            else:
+            elif row_key[PREFIX_BYTES - 1] == Table.LEASE_KEY:
                 self.add(prefix + row_key[PREFIX_BYTES + LEASE_ID.size :], False)
+            elif row_key[PREFIX_BYTES - 1] == Table.HISTORY:
+                self._add_past_value(row_key, row)
             scan.rows_left -= 1
             if (scan.rows_left <= 0 or scan.bytes_left <= 0) and scan.warm_left <= 0:
                 break
@@ -294,6 +315,17 @@ class Prefetch:
             self._announced_bytes += _size_of(row)
             if self._announced_bytes <= HELD_BYTES_MAX:
                 self._unchecked.append((key, False))
+
+    def _add_past_value(self, row_key: bytes, row: bytes) -> None:
+        """Add the value row or the event row to which the history row `row` refers."""
+        space, escaped = self._source.space, row_key[PREFIX_BYTES : -REVISION.size]
+        if row[0] == HistoryKind.INLINE:
+            self._add_value(self._source.current_prefix + escaped, row[1:], True)
+        elif row[0] == HistoryKind.POINTER:
+            revision = REVISION.unpack(row_key[-REVISION.size :])[0]
+            start = table_prefix(space, Table.EVENT) + EVENT_KEY.pack(revision, 0)
+            chunk: int = POINTER.unpack(row)[2]
+            self._scans.append(Scan(start, table_end(space, Table.EVENT), chunk + 1))
 
     def is_waiting(self) -> bool:
         """Return whether ``advance`` must wait for a ``RowsRead`` event."""

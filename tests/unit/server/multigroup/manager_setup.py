@@ -59,6 +59,7 @@ def bootstrap_record(
         protocol="raft",
         initial_cluster_hash=b"h" * 16,
         settings=config,
+        level=config.initial_level,
     )
 
 

@@ -65,6 +65,8 @@ def machine(request):
     level, size = request.param
     config = replace(CONFIG, row_cache_bytes=0, initial_level=level)
     machine = bootstrap_single_node(SlowMachine(11, config))
+    machine.tick(5)
+    assert machine.manager.directory.level == level
     machine.run(wire.Submission(lease_grant=wire.LeaseGrant(lease=LEASE, ttl_ms=10**6)))
     puts = [wire.Put(key=key, value=key.ljust(size), lease=LEASE) for key in KEYS]
     machine.run(*(wire.Submission(put=one) for one in puts))
@@ -138,6 +140,21 @@ def test_txn_is_prefetched_as_command_and_as_query(machine):
     for result in results:
         items = [item for one in result.txn.results for item in one.range.items]
         assert keys_in(items) == KEYS[:100] + KEYS
+
+
+def test_txn_reads_at_a_past_revision_are_prefetched(machine):
+    keys = KEYS[:100]
+    revision = machine.run(put(b"other"))[0].put.revision
+    machine.run(*(put(key) for key in keys))
+    reads = [wire.Operation(range=wire.Range(key=key, revision=revision)) for key in keys]
+    (result,) = machine.run(wire.Submission(txn=wire.Txn(success=reads)))
+    assert keys_in(one.range.items[0] for one in result.txn.results) == keys
+
+
+def test_compare_of_the_values_in_a_range_is_prefetched_beyond_one_page(machine):
+    machine.run(*(put(key, bytes(8000)) for key in KEYS[:250]))
+    compare = wire.Compare(**EVERYTHING, relation=wire.Compare.NOT_EQUAL, value=b"other")
+    assert machine.run(wire.Submission(txn=wire.Txn(compares=[compare])))[0].txn.succeeded
 
 
 def test_scan_and_count_yield(machine):
