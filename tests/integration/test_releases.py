@@ -2,13 +2,14 @@
 
 import asyncio
 import os
+import re
 import signal
 from importlib import metadata
 from pathlib import Path
 
 import pytest
 
-from tests.integration.released import RELEASES, Release, wait_for_level
+from tests.integration.released import RELEASES, Release, installed, wait_for_level
 from tests.kit.cluster import (
     Cluster,
     NodeProcess,
@@ -59,13 +60,13 @@ async def replace(cluster: Cluster, node: NodeProcess, modules: Path) -> None:
     node.start()
 
     path = python_path(modules).split(os.pathsep)
-    installed = next(iter(metadata.distributions(name="kvorum", path=path)))
+    package = next(iter(metadata.distributions(name="kvorum", path=path)))
 
     async def has_rejoined() -> bool:
         status = await cluster.status(node)
         if status is None:
             return False
-        assert status.version == installed.version
+        assert status.version == package.version
         return all(group.leader and group.lag < 1000 for group in status.groups)
 
     await eventually(has_rejoined, f"{node.name} has rejoined")
@@ -189,5 +190,45 @@ async def test_cluster_with_a_lower_initial_level_rolls_back_to_the_old_release(
         async with cluster.client() as kv:
             assert await kv.get("ready") is not None
             await kv.put("after", "the rollback")
+    finally:
+        cluster.end()
+
+
+async def test_old_follower_catches_up_from_retained_log_that_a_downgrade_deletes(
+    tmp_path: Path,
+) -> None:
+    old = installed(RELEASES[-1])
+    small = ["--checkpoint-entries", "10", "--log-tail-entries", "0", "--segment-bytes", "16384"]
+    cluster = Cluster(tmp_path, options=small)
+    follower = cluster.nodes[2]
+    follower.modules = old
+
+    def retained(node: NodeProcess) -> list[Path]:
+        return list(node.data.glob("log/retained-*"))
+
+    async def miss_writes() -> NodeProcess:
+        await cluster.caught_up()
+        follower.kill()
+
+        async def is_retaining() -> bool:
+            await kv.put("missed", bytes(2000))
+            return any(len(retained(node)) > 3 for node in cluster.nodes)
+
+        async with cluster.client() as kv:
+            await eventually(is_retaining, "a leader retains segments")
+        return max(cluster.nodes, key=lambda node: len(retained(node)))
+
+    try:
+        cluster.start()
+        await cluster.ready()
+        await miss_writes()
+        follower.start()
+        await cluster.caught_up()
+        assert not re.search(r"snapshot installed.* group=1", follower.log)
+        leader = await miss_writes()
+        await replace(cluster, leader, old)
+        assert not retained(leader)
+        follower.start()
+        await check_replicas_agree(cluster)
     finally:
         cluster.end()
