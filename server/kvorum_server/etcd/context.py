@@ -21,6 +21,8 @@ M = TypeVar("M", bound=Message)
 
 TIMEOUT_SECONDS_MAX = 7.0
 """Like etcd, fail a request after this long, so that the client can try another node."""
+LONG_TIMEOUT_SECONDS = 60.0
+"""The limit if another node would not help: during a large delete, or after a txn was applied."""
 
 
 class Exchange(Protocol):
@@ -77,14 +79,23 @@ class Context:
         self.backend = backend
         self.keyspace = keyspace
         self._has_deadline = has_deadline
+        self._is_after_write = False
 
     @property
     def client(self) -> NodeClient:
         """The user's client, for administration. Stepped methods must not use it."""
         return self.backend.client()
 
+    def after_write(self) -> "Context":
+        """Return a context for the reads that complete the response of an applied write."""
+        context = Context(self.exchange, self.backend, self.keyspace)
+        context._is_after_write = True
+        return context
+
     def timeout(self) -> float:
         """Return the seconds that one request to the cluster may take."""
+        if self._is_after_write:
+            return LONG_TIMEOUT_SECONDS
         if not self._has_deadline:
             return TIMEOUT_SECONDS_MAX
         return min(cluster_timeout(self.exchange.time_remaining()), TIMEOUT_SECONDS_MAX)
@@ -100,7 +111,7 @@ class Context:
     async def query(self, query: wire.Query, *, group: int | None = None) -> wire.Result:
         """Run `query` in `group`, by default the partition of etcd's keys."""
         group = self.keyspace.group if group is None else group
-        result = await self.backend.query(group, query, self.timeout())
+        result = await self.backend.query(group, query, self.timeout(), LONG_TIMEOUT_SECONDS)
         if not query.any_replica:
             self._observe_leader()
         return result
@@ -110,10 +121,15 @@ class Context:
     ) -> wire.Result:
         """Apply the only command of `batch` in the partition of etcd's keys."""
         result = await self.backend.command(
-            self.keyspace.group, batch, self.timeout(), is_idempotent
+            self.keyspace.group, batch, self.timeout(), is_idempotent, LONG_TIMEOUT_SECONDS
         )
         self._observe_leader()
         return result
+
+    async def read_txn(self, batch: wire.CommandBatch) -> wire.Result:
+        """Run the read-only txn in `batch` in the partition of etcd's keys."""
+        group = self.keyspace.group
+        return await self.backend.read_txn(group, batch, self.timeout(), LONG_TIMEOUT_SECONDS)
 
     def _observe_leader(self) -> None:
         keyspace = self.keyspace

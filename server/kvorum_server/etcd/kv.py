@@ -142,17 +142,27 @@ class KvService:
         self, context: Context, conversion: TxnConversion, is_read_only: bool
     ) -> etcd.TxnResponse:
         """Read what the result of a txn lacks from the history, and return the response."""
+        if not conversion.missing:
+            return conversion.response
+        if not is_read_only:
+            context = context.after_write()
         try:
-            if conversion.missing:
-                await self._reader.fill_from_history(context, conversion.missing)
-                conversion.fill_previous()
+            await self._reader.fill_from_history(context, conversion.missing)
         except KvorumError as error:
             if is_read_only:
                 raise
+            if isinstance(error, EtcdError):
+                # A timeout would hide the cause, and a retry would not return the lost values.
+                reason = error.failure.message.removeprefix("kvorum: ")
+                failure = kvorum_failure(
+                    error.failure.status, f"the write was applied, but {reason}"
+                )
+                raise EtcdError(failure) from None
             # Any other error would imply that the txn had no effect.
             raise UnknownOutcome(
                 f"the txn was applied, but one of its reads failed: {error}"
             ) from None
+        conversion.fill_previous()
         return conversion.response
 
     async def compact(
@@ -177,9 +187,7 @@ async def _run_read_only(context: Context, batch: wire.CommandBatch) -> wire.Txn
     again.
     """
     while True:
-        result = (
-            await context.backend.read_txn(context.keyspace.group, batch, context.timeout())
-        ).txn
+        result = (await context.read_txn(batch)).txn
         size_bytes = result.ByteSize()
         if context.exchange.can_send(size_bytes):
             return result

@@ -76,9 +76,11 @@ class Sink(Protocol):
 class ClusterRequest(Pending):
     """A query or command in flight. It is the ``Promise`` of its call."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: Caller, deadline_max: float) -> None:
         super().__init__()
         self._caller = caller
+        self.deadline_max = deadline_max
+        """How far :meth:`Shared.extend_deadlines` may move the call's deadline."""
         self.call: Request | None = None
         self.is_local = False
         self._outcome: Any = None
@@ -114,7 +116,7 @@ class ClusterRequest(Pending):
         # The replica's own limit counts a local read, and a cancelled one is then not decoded.
         if (self.is_local and isinstance(call, CommandCall)) or call.carriers:
             now = asyncio.get_running_loop().time()
-            call.deadline = min(call.deadline, now + CANCELLED_SECONDS)
+            call.deadline = self.deadline_max = min(call.deadline, now + CANCELLED_SECONDS)
             return False
         self._caller.dispatcher.give_up(call)
         self.call, self.is_done = None, True
@@ -137,6 +139,19 @@ class Shared:
         if self._table is None and (table := self.node.clients.hello().table).partitions:
             self._table = RoutingTable(table)
         return self._table
+
+    def extend_deadlines(self, group: int, now: float) -> None:
+        """Give the requests to `group` more time, because its replicas are busy with a sweep."""
+        for client in self.clients.values():
+            for call in (*client.local.pending.values(), *client.caller.dispatcher.pending.calls):
+                request = call.promise
+                if call.route.group != group or not isinstance(request, ClusterRequest):
+                    continue
+                extra = min(now + DEFAULT_SECONDS, request.deadline_max) - call.deadline
+                if extra > 0:
+                    call.deadline += extra
+                    call.timeout += extra
+            client.local.keep_history_reads(group, now)
 
 
 class Backend:
@@ -206,20 +221,30 @@ class Backend:
             return None
         return self.client().caller.dispatcher.route(group)
 
-    async def query(self, group: int, query: wire.Query, timeout: float) -> wire.Result:
-        """Run `query` in `group`, and return its result or raise a KvorumError."""
+    async def query(
+        self, group: int, query: wire.Query, timeout: float, timeout_max: float = 0.0
+    ) -> wire.Result:
+        """Run `query` in `group`, and return its result or raise a KvorumError. A large delete
+        extends `timeout` up to `timeout_max`.
+        """
         client, now = self.client(), self._shared.loop.time()
         if self.origin:
             query.origin = self.origin
         route = client.caller.dispatcher.route(group, any_replica=query.consistency == STALE)
-        request, decoder = ClusterRequest(client.caller), WHOLE_RESULT[query.WhichOneof("query")]
+        request = ClusterRequest(client.caller, now + timeout_max)
+        decoder = WHOLE_RESULT[query.WhichOneof("query")]
         request.call = call = QueryCall(route, query, decoder, request, now + timeout, timeout)
         request.is_local = client.local.query(call, now)
         await request
         return request.take()
 
     async def command(
-        self, group: int, batch: wire.CommandBatch, timeout: float, is_idempotent: bool = False
+        self,
+        group: int,
+        batch: wire.CommandBatch,
+        timeout: float,
+        is_idempotent: bool = False,
+        timeout_max: float = 0.0,
     ) -> wire.Result:
         """Apply the only command of `batch` in `group`, and return its result or raise a
         KvorumError. Unless it `is_idempotent`, a session deduplicates its retries.
@@ -228,7 +253,7 @@ class Backend:
         if self.origin:
             command.origin = self.origin
         route, arm = client.caller.dispatcher.route(group), command.WhichOneof("command")
-        request = ClusterRequest(client.caller)
+        request = ClusterRequest(client.caller, now + timeout_max)
         call = CommandCall(route, batch, WHOLE_RESULT[arm], request, now + timeout, timeout)
         if is_idempotent:
             call.urgent = arm == "lease_keep_alive"
@@ -238,11 +263,15 @@ class Backend:
         await request
         return request.take()
 
-    async def read_txn(self, group: int, batch: wire.CommandBatch, timeout: float) -> wire.Result:
+    async def read_txn(
+        self, group: int, batch: wire.CommandBatch, timeout: float, timeout_max: float = 0.0
+    ) -> wire.Result:
         """Run the read-only txn in `batch`, as a query if all nodes support that."""
         if self.level < TXN_QUERY_LEVEL:
-            return await self.command(group, batch, timeout, True)
-        return await self.query(group, wire.Query(txn=batch.submissions[0].txn), timeout)
+            return await self.command(group, batch, timeout, True, timeout_max)
+        return await self.query(
+            group, wire.Query(txn=batch.submissions[0].txn), timeout, timeout_max
+        )
 
     # --- Streams ---
 

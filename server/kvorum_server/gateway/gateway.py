@@ -122,6 +122,12 @@ class Gateway:
         finally:
             await client.close()
 
+    def check_sweeps(self, now: float) -> None:
+        """Keep requests from timing out behind a large delete. Call this periodically."""
+        for group, replica in self._node.manager.replicas.items():
+            if replica.machine.unfinished and replica.has_backlog:
+                self._shared.extend_deadlines(group, now)
+
     def begin_shutdown(self) -> None:
         """End all watches, because they would never finish. Callers resume on another node."""
         self.streams.begin_shutdown()

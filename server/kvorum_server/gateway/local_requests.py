@@ -181,6 +181,13 @@ class LocalRequests:
             reason = f"the write may or may not be applied, because its retry failed: {failure}"
             pending.fail(call, UnknownOutcome(reason) if is_uncertain else failure)
 
+    def keep_history_reads(self, group: int, now: float) -> None:
+        """Restart the wait of the reads that may need history which only this replica holds."""
+        for call in self.pending.values():
+            is_read = isinstance(call, QueryCall) and call.query.range.includes_compacted
+            if is_read and call.route.group == group:
+                call.sent_at = now
+
     def _sweep(self) -> None:
         self._flush()  # a request must not be sent after it has been given up
         now = self._loop.time()

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias
 
 from kvorum import ClientClosed
@@ -63,6 +63,10 @@ class UserClients:
         # A replaced client could not close them, because its token is invalid.
         client.user = identity
         return client
+
+    def values(self) -> Iterable[NodeClient]:
+        """Return the cached clients."""
+        return self._clients.values()
 
     @contextlib.contextmanager
     def using(self, identity: Identity | None) -> Iterator[NodeClient]:

@@ -15,6 +15,7 @@ from typing import Final
 from kvorum_proto.command_pb2 import CommandBatch, DeleteRange, ErrorCode, Range, Submission
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.history import current_rows
+from kvorum_server.kv.large_values import LARGE_VERSION_BYTES
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, is_in_range
 from kvorum_server.kv.mvcc import Versions
@@ -35,6 +36,8 @@ SWEEP_LEVEL: Final = 6
 
 STEPS_MAX: Final = 100
 KEYS_MAX: Final = 100_000
+BYTES_PER_KEY: Final = 128
+"""The bytes of a large value that count as one key towards the limit."""
 
 DELETE_STEP_BYTES: Final = 8 * MIB
 """One step of a range deletion ends after values of this size, because it may copy them into the
@@ -53,8 +56,9 @@ def sweep_keys_max(config: Config) -> int:
 
 def key_weight(version: bytes) -> int:
     """Return how many keys `version` counts as, for the time that its value takes to read."""
-    size = len(version) - VERSION.size
-    return 1 if size < 1024 else min(size // 128, STEPS_MAX)
+    if len(version) < LARGE_VERSION_BYTES:
+        return 1
+    return min((len(version) - VERSION.size) // BYTES_PER_KEY, STEPS_MAX)
 
 
 def too_large() -> Rejection:

@@ -558,6 +558,7 @@ class Node:
         self._server.health.set_serving(self._health.update(now))
         self._activity.update(now)
         self.etcd.check_leader(now)
+        self.gateway.check_sweeps(now)
 
     def _current_checks(self) -> tuple[Check, ...]:
         """Return the readiness checks. The periodic result lags behind a node that starts."""

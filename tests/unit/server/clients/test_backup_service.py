@@ -7,7 +7,14 @@ import pytest
 
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest
-from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP, LeaseGrant, Submission
+from kvorum_proto.command_pb2 import (
+    BUSY,
+    UNAVAILABLE,
+    WRONG_GROUP,
+    DeleteRange,
+    LeaseGrant,
+    Submission,
+)
 from kvorum_proto.wire.backup_file import ItemsBlock, LeasesBlock, checksum_of
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.config import Config
@@ -258,3 +265,19 @@ async def test_other_tasks_run_between_chunks_if_the_client_never_blocks() -> No
         await asyncio.sleep(0)
     assert len(context.written) == 5
     assert seen >= {1, 2, 3, 4}
+
+
+async def test_backup_waits_for_a_sweep_beyond_its_timeout() -> None:
+    node, context = Node(Config(tick_ms=1, snapshot_timeout_ticks=50)), Context()
+    group = node.group = Harness(Config(range_keys_max=2))
+    group.level, group.wall_us = 6, 10**15
+    node.fill(7)
+    command = Submission(delete_range=DeleteRange(key=b"k000", range_end=b"k006", atomic=True))
+    group.machine.apply(group.entry(command), [command])
+    group.overlay.flush()
+    serving = asyncio.ensure_future(node.serve(context))
+    await until(lambda: len(node.views) > 60 or serving.done())
+    assert not context.written
+    group.finish()
+    await serving
+    assert sum(chunk.count for chunk in chunks(context)) == 1

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from functools import partial
 
 import grpc.aio
 import pytest
@@ -10,11 +11,14 @@ from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.etcd import api, context, errors, keyspace, kv, ranges, selection
 from kvorum_server.etcd.writes import count_operations
-from kvorum_server.gateway import statuses
+from kvorum_server.gateway import local_requests, statuses
+from kvorum_server.kv.machine import KvMachine
+from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.local_etcd_api import failure, serving
 
 TXN_OPERATIONS_MAX = 128
+SHORT_SECONDS = 0.6
 SMALL_PAGES = {"scan_page_keys_max": 4, "range_keys_max": 8}
 ALL = {"key": b"\x00", "range_end": b"\x00"}
 
@@ -347,3 +351,72 @@ async def test_delete_above_the_atomic_limit_takes_several_revisions(tmp_path):
         assert "may cover 100 keys" in (await failure(rejected))[1]
         response = await served.etcd.DeleteRange(request)
         assert (response.deleted, response.header.revision) == (101, 203)
+
+
+async def test_previous_values_above_the_memory_bound_report_that_the_delete_was_applied(tmp_path):
+    async with serving(tmp_path, replies_bytes_max=4 << 20) as served:
+        for number in range(6):
+            await served.kv.put(f"k{number}", bytes(500_000))
+        request = pb.DeleteRangeRequest(**ALL, prev_kv=True)
+        status, message = await failure(served.etcd.DeleteRange(request))
+        assert status == "RESOURCE_EXHAUSTED"
+        assert message.startswith("kvorum: the write was applied, but the response would exceed")
+        assert not (await served.etcd.Range(pb.RangeRequest(**ALL))).count
+
+
+async def stall_sweep(monkeypatch, start):
+    """Call `start`, and stall its sweep. Return the call and a function that resumes the sweep.
+
+    Requests that start during the stall have a short timeout.
+    """
+    is_stalled, step = asyncio.Event(), KvMachine.continue_entry
+
+    def stall(machine):
+        if not is_stalled.is_set():
+            monkeypatch.setattr(context, "TIMEOUT_SECONDS_MAX", SHORT_SECONDS)
+            is_stalled.set()
+
+    def resume():
+        monkeypatch.setattr(KvMachine, "continue_entry", step)
+
+    monkeypatch.setattr(KvMachine, "continue_entry", stall)
+    call = asyncio.ensure_future(start())
+    await is_stalled.wait()
+    return call, resume
+
+
+@pytest.mark.interpreted
+async def test_requests_wait_for_a_sweep_that_exceeds_their_timeout(tmp_path, monkeypatch):
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names, etcd = await fill(served, 30), served.etcd
+        start = partial(served.kv.delete_range, prefix="k", atomic=True)
+        deleting, resume = await stall_sweep(monkeypatch, start)
+        calls = [
+            etcd.Range(pb.RangeRequest(key=names[-1], serializable=True)),
+            etcd.Range(pb.RangeRequest(key=b"k", range_end=b"l")),
+            etcd.Txn(pb.TxnRequest(success=[get(key=names[-1])])),
+            etcd.Put(pb.PutRequest(key=b"other")),  # must also open a session
+        ]
+        await deleting
+        await asyncio.sleep(2 * SHORT_SECONDS)
+        assert not any(call.done() for call in calls)
+        resume()
+        one, many, txn, written = await asyncio.gather(*calls)
+        assert one.count == many.count == txn.responses[0].response_range.count == 0
+        assert written.header.revision == 33
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("sees_sweep", [True, False], ids=["replica", "no_replica"])
+async def test_previous_values_wait_for_a_long_sweep(tmp_path, monkeypatch, sees_sweep):
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names = await fill(served, 30)
+        if not sees_sweep:
+            monkeypatch.setattr(served.node.gateway, "check_sweeps", lambda now: None)
+        request = pb.DeleteRangeRequest(**ALL, prev_kv=True)
+        deleting, resume = await stall_sweep(monkeypatch, lambda: served.etcd.DeleteRange(request))
+        await asyncio.sleep(local_requests.WAIT_SECONDS_MAX + SHORT_SECONDS)
+        if sees_sweep:  # another replica would not hold the history
+            assert served.node.gateway.backend(ANONYMOUS_CALLER).client().local.pending
+        resume()
+        assert [one.key for one in (await deleting).prev_kvs] == names
