@@ -256,7 +256,7 @@ campaign: $(INSTALLED) ## Run 5,000 seeds on all cores, then every mutant (ARGS=
 	@$(BIN)/python -m tests.simulator.campaign $(ARGS)
 
 .PHONY: bench
-bench: $(BENCH_READY) ## Run the benchmarks, with etcd and others if installed (ARGS="failover" ...)
+bench: $(BENCH_READY) ## Run the benchmarks, by default against etcd (ARGS="client" ...)
 	@$(BENCH_VENV)/bin/python -m bench $(ARGS)
 
 .PHONY: wheels

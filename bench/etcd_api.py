@@ -16,23 +16,22 @@ from functools import partial
 from pathlib import Path
 from statistics import geometric_mean, median
 
+import grpc
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from bench import grpc_go, ratios
+from bench import go_client, ratios
 from bench.etcd_nodes import EtcdSystem
-from bench.grpc_endpoint import ETCD, Endpoint, field, put_all
-from bench.grpc_serving import Row
 from bench.load import VALUE_BYTES, Costs, Measurement, measurement_of
+from bench.ratios import Row, Settings
 from bench.systems import KvorumSystem
-from bench.throughput import Settings
 from kvorum_cli.commands.closed_loop import Samples, run_workers
-from kvorum_proto.etcd_pb2 import RangeResponse
+from kvorum_proto.etcd_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
 from tests.kit.api_server import ApiClient, ApiServer, config_map, raise_for_status
 from tests.kit.cluster import Cluster
 from tests.kit.programs import find, missing
 
-OBJECTS = 50_000
+OBJECTS = 10_000
 """The default number of objects that the list benchmark reads.
 
 The create benchmark writes a tenth as many objects each time it runs.
@@ -47,10 +46,10 @@ CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 KEY_PREFIX = b"/registry/configmaps/default/"
 PROTOBUF = {"Accept": "application/vnd.kubernetes.protobuf"}
 PROTOBUF_PREFIX = b"k8s\0"
-GO_SOURCE = Path(__file__).with_name("etcd_go.go")
-GO_LIBRARY = "go.etcd.io/etcd/clientv3"
-PODS = 20_000
 FILL_IN_FLIGHT = 64
+TXN_OPERATIONS_MAX = 128
+"""The default limit of etcd."""
+TIMEOUT_SECONDS = 30
 
 ROWS = (
     *(
@@ -90,28 +89,28 @@ async def measure(
     A workload is skipped if a program that it needs is not installed.
     """
     generators = (
-        ("go", grpc_go.missing(GO_LIBRARY), partial(_start_go, directory, settings)),
+        ("go", go_client.missing(), partial(_start_go, directory, settings)),
         ("kubernetes", missing("kube-apiserver"), partial(_start_kubernetes, directory, objects)),
     )
     comparisons = []
     for name, reason, start in generators:
-        if not (selected := [row for row in rows if row.generator == name]):
+        if not (selected := [row for row in rows if row.setup == name]):
             continue
-        if reason := reason or EtcdSystem.missing(program=etcd):
+        if reason := reason or EtcdSystem.missing(etcd):
             log(f"skipping {len(selected)} rows: {reason}")
             continue
         log(f"{name}: starting two clusters")
         (own := directory / name).mkdir()
         async with AsyncExitStack() as stack:
-            sides = []
-            for store in KvorumSystem(Cluster(own)), EtcdSystem(own, program=etcd):
+            sides, other = [], EtcdSystem(own, etcd)
+            for store in KvorumSystem(Cluster(own)), other:
                 stack.callback(store.end)
                 await store.start()
                 sides.append(await start(store, stack))
             for row in selected:
                 run, baseline = [await prepare(row) for prepare in sides]
                 comparisons.append(
-                    await ratios.compare(row.name, run, row.baseline, baseline, settings.rounds)
+                    await ratios.compare(row.name, run, other.release(), baseline, settings.rounds)
                 )
                 log(ratios.row(comparisons[-1]))
     return comparisons
@@ -132,15 +131,15 @@ def geometric_mean_line(comparisons: Sequence[ratios.Comparison]) -> str:
 async def _start_go(
     directory: Path, settings: Settings, store: Store, stack: AsyncExitStack
 ) -> Prepare:
-    program, endpoints = grpc_go.build(directory, GO_SOURCE), await store.endpoints()
+    program, endpoints = go_client.build(directory), await store.endpoints()
 
     def command(operation: str, in_flight: int) -> list[str]:
         arguments = (program, endpoints, operation, in_flight, settings.seconds, settings.keys)
         return list(map(str, arguments))
 
     async def prepare(row: Row) -> ratios.Run:
-        job = settings.job(row.operation, row.in_flight, store.processes)
-        return partial(grpc_go.measure, command(row.operation, row.in_flight), job)
+        job = settings.job(row, store.processes)
+        return partial(go_client.measure, command(row.operation, row.in_flight), job)
 
     await asyncio.to_thread(subprocess.run, command("fill", FILL_IN_FLIGHT), check=True)
     return prepare
@@ -153,17 +152,17 @@ async def _start_kubernetes(
     server = ApiServer(find("kube-apiserver"), directory / f"{store.name}-api", endpoints, options)
     await stack.enter_context(server.started()).ready()
     api = await stack.enter_async_context(server.client())
-    load = _Load(api, Endpoint(ETCD, endpoints.partition(",")[0]), store.processes)
+    load = _Load(api, endpoints.partition(",")[0], store.processes)
     return partial(load.prepare, objects=objects)
 
 
 class _Load:
     """A load generator that creates and lists objects through a Kubernetes API server.
 
-    `store` is the API server's storage backend, and `servers` are the PIDs of that backend.
+    `store` is an address of the API server's storage backend, and `servers` are its PIDs.
     """
 
-    def __init__(self, api: ApiClient, store: Endpoint, servers: Sequence[int]) -> None:
+    def __init__(self, api: ApiClient, store: str, servers: Sequence[int]) -> None:
         self._api = api
         self._store = store
         self._servers = servers
@@ -193,16 +192,26 @@ class _Load:
 
     async def _fill(self, count: int) -> None:
         """Create `count` ConfigMaps: one through the API server, the rest directly in storage."""
-        first, store = next(self._names), self._store
+        first = next(self._names)
         await self._api.call("POST", CONFIG_MAPS, config_map(first, VALUE))
-        reply = await asyncio.to_thread(store.call, ETCD.get, field(1, KEY_PREFIX + first.encode()))
-        value = RangeResponse.FromString(reply).kvs[0].value
-        # All names have the same length, so replacing the name keeps the protobuf value valid.
-        puts = (
-            field(1, KEY_PREFIX + name) + field(2, value.replace(first.encode(), name))
-            for name in map(str.encode, itertools.islice(self._names, count - 1))
-        )
-        await asyncio.to_thread(put_all, store, puts)
+        await asyncio.to_thread(self._copy, first.encode(), count - 1)
+
+    def _copy(self, original: bytes, count: int) -> None:
+        names = map(str.encode, itertools.islice(self._names, count))
+        with grpc.insecure_channel(self._store, [("grpc.enable_http_proxy", 0)]) as channel:
+            get = channel.unary_unary(
+                "/etcdserverpb.KV/Range", RangeRequest.SerializeToString, RangeResponse.FromString
+            )
+            txn = channel.unary_unary("/etcdserverpb.KV/Txn", TxnRequest.SerializeToString, None)
+            value = get(RangeRequest(key=KEY_PREFIX + original), TIMEOUT_SECONDS).kvs[0].value
+            # All names have the same length, so replacing the name keeps the protobuf value valid.
+            puts = (
+                PutRequest(key=KEY_PREFIX + name, value=value.replace(original, name))
+                for name in names
+            )
+            while batch := list(itertools.islice(puts, TXN_OPERATIONS_MAX)):
+                operations = [RequestOp(request_put=put) for put in batch]
+                txn(TxnRequest(success=operations), TIMEOUT_SECONDS)
 
     async def _list(self, count: int) -> Measurement:
         """List all `count` ConfigMaps in pages, and return the measurement.

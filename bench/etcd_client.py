@@ -1,12 +1,7 @@
-"""Connections to etcd: plain aetcd, and the recipes of etcd's Go client built on it.
+"""The connection to etcd: aetcd, with the lock recipe of etcd's Go client.
 
-aetcd's lock grants a lease per attempt and lets it expire. All waiters watch the same key and retry
-together, so it is not fair. aetcd does not renew leases automatically, and each renewal is a
-separate call.
-
-``GoRecipesConnection`` follows the ``concurrency`` package of etcd's Go client instead: one lease
-per client, one queue key per lock attempt, a watch on the preceding key, and one stream for all
-renewals.
+aetcd's own lock grants a lease per attempt and is not fair, so it would understate what etcd can
+do. The Go recipe uses one lease per client, one key per attempt, and a watch on the preceding key.
 
 aetcd is untyped and not installed for the tests, so it is imported when a client connects.
 """
@@ -14,25 +9,18 @@ aetcd is untyped and not installed for the tests, so it is imported when a clien
 import asyncio
 import importlib
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import cycle, islice
 from typing import Any, TypeAlias
 
-from bench.load import COUNTER, RENEWALS_PER_TTL, Mismatch
 from kvorum_cli.commands.closed_loop import Call
 
 Client: TypeAlias = Any
 """An ``aetcd.Client``."""
-SHORT_TIMEOUT_SECONDS = 0.5
-"""The request timeout of the etcd client in the failover benchmark.
-
-etcd 3.4 holds a put for seven seconds if there is no leader, although an election takes one or two.
-A client must time out and retry to see the shorter outage.
-"""
+TIMEOUT_SECONDS = 30
 LOCK_TTL_SECONDS = 60
-"""The default TTL of aetcd's lock and of a session in the Go client."""
-GRANTS_IN_FLIGHT = 256
+"""The default TTL of a session in the Go client."""
 
 
 class EtcdConnection:
@@ -42,39 +30,21 @@ class EtcdConnection:
     the leader first to avoid an extra hop.
     """
 
-    def __init__(self, endpoints: str, *, timeout_seconds: float = 30) -> None:
+    def __init__(self, endpoints: str) -> None:
         self._aetcd = importlib.import_module("aetcd")
         # aetcd accepts only one host and port, but joins them and passes the result to gRPC, which
         # accepts an address list.
         host, _, port = f"ipv4:{endpoints}".rpartition(":")
         self._connect = partial(
-            self._aetcd.Client, host=host, port=int(port), timeout=timeout_seconds
+            self._aetcd.Client, host=host, port=int(port), timeout=TIMEOUT_SECONDS
         )
         self._clients: list[Client] = [self._connect()]
         (self._client,) = self._clients
         self.counted_errors: tuple[type[Exception], ...] = (
             self._aetcd.ClientError,
             TimeoutError,
-            Mismatch,
         )
         self.put, self.get = self._client.put, self._client.get
-
-    async def increment(self, key: bytes, /) -> object:
-        await self._add(self._client, key)
-        return None
-
-    async def _add(self, client: Client, key: bytes) -> None:
-        """Increment a key with a compare-and-swap loop, because etcd has no increment."""
-        while True:
-            found = await client.get(key)
-            assert found is not None, f"the counter {key!r} does not exist"
-            if await client.replace(key, found.value, b"%d" % (int(found.value) + 1)):
-                return
-
-    async def replace(self, key: bytes, old: bytes, new: bytes, /) -> object:
-        if not await self._client.replace(key, old, new):
-            raise Mismatch(key)
-        return None
 
     async def put_many(self, items: dict[bytes, bytes], /) -> object:
         return await asyncio.gather(*(self.put(key, value) for key, value in items.items()))
@@ -87,21 +57,6 @@ class EtcdConnection:
         """Return `clients` clients, each with its own connection."""
         self._clients += [self._connect() for _ in range(clients - len(self._clients))]
         return self._clients[:clients]
-
-    async def adders(self, mode: str, clients: int, /) -> list[Call]:
-        """Return one increment call per client. etcd has no counter modes, so `mode` is ignored."""
-        await self.put(COUNTER, b"0")
-        return [partial(self._add, client, COUNTER) for client in self._first_clients(clients)]
-
-    async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
-        async def lock_and_unlock(client: Client, key: bytes) -> None:
-            lock = client.lock(key, ttl=LOCK_TTL_SECONDS)
-            if not await lock.acquire():
-                raise TimeoutError  # ``async with`` would continue without the lock
-            await lock.release()
-
-        pairs = zip(cycle(self._first_clients(clients)), names, strict=False)
-        return [partial(lock_and_unlock, client, name.encode()) for client, name in pairs]
 
     @asynccontextmanager
     async def watching(
@@ -120,50 +75,6 @@ class EtcdConnection:
             for watch in started_watches:
                 await watch.cancel()
             await asyncio.wait(following)
-
-    @asynccontextmanager
-    async def keep_leases(
-        self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
-    ) -> AsyncIterator[None]:
-        gate = asyncio.Semaphore(GRANTS_IN_FLIGHT)
-
-        async def keep() -> None:
-            """Renew one lease, as the aetcd documentation recommends."""
-            async with gate:
-                lease = await self._client.lease(ttl_seconds)
-            granted.release()
-            try:
-                while not ending.is_set():
-                    with suppress(TimeoutError):
-                        await asyncio.wait_for(ending.wait(), ttl_seconds / RENEWALS_PER_TTL)
-                    sent()
-                    await self._renew(lease)
-                async with gate:
-                    await lease.revoke()
-            except self._aetcd.ClientError:
-                lost()
-
-        granted, ending = asyncio.Semaphore(0), asyncio.Event()
-        keep_alive_tasks = [asyncio.create_task(keep()) for _ in range(leases)]
-        for _ in keep_alive_tasks:
-            await granted.acquire()
-        try:
-            yield
-        finally:
-            ending.set()
-            await asyncio.wait(keep_alive_tasks)
-
-    async def _renew(self, lease: Any) -> None:
-        await lease.refresh()
-
-
-class GoRecipesConnection(EtcdConnection):
-    """The recipes of etcd's Go client, implemented on aetcd."""
-
-    def __init__(self, endpoints: str) -> None:
-        super().__init__(endpoints)
-        self._renewals: Any = None
-        self._writing = asyncio.Lock()
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
         calls: list[Call] = []
@@ -208,27 +119,3 @@ class GoRecipesConnection(EtcdConnection):
                 start_revision=found.header.revision + 1,
                 kind=self._aetcd.rtypes.EventKind.DELETE,
             )
-
-    @asynccontextmanager
-    async def keep_leases(
-        self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
-    ) -> AsyncIterator[None]:
-        """Keep the leases alive over a single renewal stream."""
-        await self._client.connect()
-        self._renewals = self._client.leasestub.LeaseKeepAlive()
-
-        async def read() -> None:
-            while True:
-                await self._renewals.read()
-
-        reading = asyncio.create_task(read())
-        try:
-            async with super().keep_leases(leases, ttl_seconds, sent, lost):
-                yield
-        finally:
-            reading.cancel()
-            self._renewals.cancel()
-
-    async def _renew(self, lease: Any) -> None:
-        async with self._writing:
-            await self._renewals.write(self._aetcd.rpc.LeaseKeepAliveRequest(ID=lease.id))

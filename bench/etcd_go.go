@@ -1,9 +1,11 @@
 // A closed-loop load generator that uses etcd's Go client with all endpoints, as applications do.
-// etcd_api.py builds and runs it:
+// go_client.py builds and runs it:
 //
 //	etcd_go ENDPOINTS WORKLOAD IN_FLIGHT SECONDS KEYS
 //
-// Its output is that of grpc_go.go. Any failed or wrong response ends the program.
+// It prints a line, measures, prints the number of samples, and writes their start and end times as
+// little-endian int64 nanoseconds. It exits when standard input is closed.
+// Any failed or wrong response ends the program.
 package main
 
 import (

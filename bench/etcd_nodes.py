@@ -6,12 +6,11 @@ failover.
 
 import asyncio
 import shutil
-import sys
+import subprocess
 from pathlib import Path
 
 from bench.etcd_gateway import status_of
 from bench.server_process import ServerProcess
-from bench.systems import ALL_OPERATIONS, missing_modules
 from tests.kit.cluster import eventually
 from tests.kit.etcd_server import member_commands
 
@@ -20,12 +19,9 @@ class EtcdSystem:
     """Three members of etcd."""
 
     name = "etcd"
-    operations = ALL_OPERATIONS
 
-    def __init__(
-        self, directory: Path, python: str = sys.executable, program: str = "etcd"
-    ) -> None:
-        self.python = python
+    def __init__(self, directory: Path, program: str) -> None:
+        self._program = program
         commands = member_commands(directory, 3, program)
         self._members = {
             address: ServerProcess(f"e{number}", command, directory / f"e{number}.log")
@@ -33,14 +29,16 @@ class EtcdSystem:
         }
 
     @staticmethod
-    def missing(python: str = "", program: str = "etcd") -> str:
-        """Return why etcd cannot be measured, or "" if it can.
-
-        If `python` is given, that interpreter must also have etcd's client library.
-        """
+    def missing(program: str = "etcd") -> str:
+        """Return why `program` cannot be run, or "" if it can."""
         if shutil.which(program) is None:
             return f"{program} is not installed (Debian: apt-get install etcd-server)"
-        return missing_modules(python, "aetcd") if python else ""
+        return ""
+
+    def release(self) -> str:
+        """Return the name and version, such as "etcd 3.4.23"."""
+        output = subprocess.check_output([self._program, "--version"], text=True)
+        return f"etcd {output.splitlines()[0].split()[-1]}"
 
     @property
     def processes(self) -> tuple[int, ...]:
@@ -54,21 +52,6 @@ class EtcdSystem:
     async def endpoints(self) -> str:
         leading = await self._leader_address()
         return ",".join(sorted(self._members, key=lambda address: address != leading))
-
-    async def leader(self) -> ServerProcess:
-        return self._members[await self._leader_address()]
-
-    async def restore(self) -> None:
-        await self.start()
-        status = await asyncio.to_thread(status_of, await self._leader_address())
-        assert status is not None, "the etcd leader did not return its status"
-        index = int(status["raftIndex"])
-
-        async def caught_up() -> bool:
-            found = [await asyncio.to_thread(status_of, address) for address in self._members]
-            return all(one and int(one.get("raftAppliedIndex", 0)) >= index for one in found)
-
-        await eventually(caught_up, "the restarted member has caught up")
 
     async def _leader_address(self) -> str:
         """Wait for a leader and return its address."""

@@ -10,108 +10,68 @@ knows all nodes and connects to the leader first.
 
 import asyncio
 import random
-import signal
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Protocol
 
 from bench.load import Job
-from bench.systems import ClientProcess, SameNodes, System, Testbed
+from bench.systems import ClientProcess, KvorumSystem, Testbed
+from tests.kit.cluster import NodeProcess
 
 IN_FLIGHT = 64
-LOAD_SECONDS = 8.0
+LOAD_SECONDS = 4.0
 FAULT_DELAY_SECONDS = (0.7, 1.3)
 """The range of the random delay before the fault, so that it does not align with ticks."""
 KEYS = 10_000
 
 
-@dataclass(frozen=True, slots=True)
-class Outage:
-    """The result of one run: the outage, the number of failed puts and the put rate."""
-
-    system: str
-    milliseconds: float
-    failures: int
-    per_second: float
-
-
-class Victim(Protocol):
-    """The server process into which a fault is injected."""
-
-    name: str
-
-    @property
-    def running(self) -> bool:
-        """Whether the process is running."""
-
-    def signal(self, number: signal.Signals, /) -> None:
-        """Send a signal."""
-
-    def kill(self) -> None:
-        """Send SIGKILL and wait for the process to exit."""
-
-
-class FailoverSystem(System, Protocol):
-    """A system whose leader can be made to fail."""
-
-    async def leader(self) -> Victim:
-        """Return the leader's process."""
-
-    async def restore(self) -> None:
-        """Restart stopped nodes and wait until all have caught up."""
-
-
 class InjectedFault(Protocol):
     """A fault that is injected into the leader and undone before the next run."""
 
-    def inject(self, victim: Victim) -> None:
+    def inject(self, victim: NodeProcess) -> None:
         """Inject the fault."""
 
-    def undo(self, victim: Victim) -> None:
+    def undo(self, victim: NodeProcess) -> None:
         """Undo the fault. A process that has exited is restarted separately."""
 
 
 class Kill:
     """A fault that kills the leader with SIGKILL."""
 
-    def inject(self, victim: Victim) -> None:
+    def inject(self, victim: NodeProcess) -> None:
         victim.kill()
 
-    def undo(self, victim: Victim) -> None:
+    def undo(self, victim: NodeProcess) -> None:
         """Do nothing; the process is restarted separately."""
 
 
 async def measure(
-    system: FailoverSystem,
-    runs: int,
-    log: Callable[[str], None],
-    fault: InjectedFault,
-    client: str = "",
-) -> list[Outage]:
-    """Measure `runs` leader failures. `client` names a client other than the default."""
-    client_system = SameNodes(client or system.name, system)
-    outages: list[Outage] = []
+    system: KvorumSystem, runs: int, log: Callable[[str], None], fault: InjectedFault
+) -> list[float]:
+    """Return the outages of `runs` leader failures, in milliseconds."""
+    outages = []
     randomness = random.Random()
     async with Testbed([system]) as testbed:
         await testbed.clients[0].run(Job(operation="fill", keys=KEYS))
         for number in range(1, runs + 1):
             log(f"{system.name}: run {number} of {runs}")
             after_seconds = randomness.uniform(*FAULT_DELAY_SECONDS)
-            outages.append(await _measure_outage(system, client_system, fault, after_seconds))
+            outages.append(await _measure_outage(system, fault, after_seconds))
             await system.restore()
     return outages
 
 
 async def _measure_outage(
-    system: FailoverSystem, client_system: System, fault: InjectedFault, after_seconds: float
-) -> Outage:
+    system: KvorumSystem, fault: InjectedFault, after_seconds: float
+) -> float:
     job = Job(operation="put", in_flight=IN_FLIGHT, seconds=LOAD_SECONDS, keys=KEYS)
     victim = await system.leader()
-    client = ClientProcess(client_system)
+    client = ClientProcess(system)
     await client.start()
-    load = asyncio.create_task(client.run(job))
     try:
+        # An outage is a gap between responses, so the client must be running before the fault.
+        await client.run(Job(operation="put", in_flight=1, seconds=0.1, keys=1))
+        load = asyncio.create_task(client.run(job))
         await asyncio.sleep(after_seconds)
         injected_ns = time.monotonic_ns()
         try:
@@ -121,12 +81,7 @@ async def _measure_outage(
             fault.undo(victim)
     finally:
         await client.end()
-    return Outage(
-        system=client_system.name,
-        milliseconds=longest_since(injected_ns, measurement.longest_gaps_ns) / 1e6,
-        failures=measurement.failures,
-        per_second=measurement.per_second,
-    )
+    return longest_since(injected_ns, measurement.longest_gaps_ns) / 1e6
 
 
 def longest_since(moment: int, gaps: Iterable[tuple[int, int]]) -> int:

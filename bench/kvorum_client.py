@@ -1,20 +1,12 @@
-"""The connection to kvorum: an AsyncClient with default options and a long timeout.
-
-It uses only documented APIs, except for a stream subclass that counts lease renewal messages.
-"""
+"""The connection to kvorum: an AsyncClient with default options and a long timeout."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import cycle, islice
-from typing import cast
 
 import kvorum
-from bench.load import COUNTER
-from kvorum._io.channel import Stream
-from kvorum._io.environment import Environment
-from kvorum._recipes.counter import CounterMode
 from kvorum_cli.commands.closed_loop import Call
 
 TIMEOUT_SECONDS = 30
@@ -35,18 +27,13 @@ class KvorumConnection:
             kvorum.Unavailable,
             kvorum.DeadlineExceeded,
             kvorum.UnknownOutcome,
-            kvorum.Conflict,
         )
         self.put, self.get = self._client.put, self._client.get
-        self.increment = self._client.increment
 
     def _connect(self) -> kvorum.AsyncClient:
         return kvorum.AsyncClient(
             self._endpoints, timeout=TIMEOUT_SECONDS, tls=self._tls, transport=self._transport
         )
-
-    async def replace(self, key: bytes, old: bytes, new: bytes, /) -> object:
-        return await self._client.compare_and_set(key, new, expected=old)
 
     async def put_many(self, items: dict[bytes, bytes], /) -> object:
         return await self._client.put_many(items)
@@ -59,13 +46,6 @@ class KvorumConnection:
         """Return `clients` clients, each with its own connection."""
         self._clients += [self._connect() for _ in range(clients - len(self._clients))]
         return self._clients[:clients]
-
-    async def adders(self, mode: str, clients: int, /) -> list[Call]:
-        name = f"{COUNTER.decode()}/{mode}"
-        return [
-            client.counter(name, mode=cast("CounterMode", mode)).add
-            for client in self._first_clients(clients)
-        ]
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
         async def lock_and_unlock(client: kvorum.AsyncClient, name: str) -> None:
@@ -90,24 +70,3 @@ class KvorumConnection:
                 following.append(asyncio.create_task(follow(watch)))
             yield
         await asyncio.wait(following)
-
-    @asynccontextmanager
-    async def keep_leases(
-        self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
-    ) -> AsyncIterator[None]:
-        class CountedStream(Stream):
-            async def write(self, frame: bytes) -> None:
-                sent()
-                await super().write(frame)
-
-        class CountedClient(kvorum.AsyncClient):
-            _environment = Environment(connect=CountedStream)
-
-        async with CountedClient(self._endpoints, timeout=TIMEOUT_SECONDS) as client:
-            granted = [client.lease(ttl_seconds) for _ in range(leases)]
-            await asyncio.gather(*(lease.__aenter__() for lease in granted))
-            yield
-            for lease in granted:
-                if lease.lost.is_set():
-                    lost()
-            await asyncio.gather(*(lease.revoke() for lease in granted))

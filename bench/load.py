@@ -1,8 +1,8 @@
 """Define the benchmark workloads, run them on a client connection, and compute the results.
 
 The workers are those of ``kvorum bench`` (``kvorum_cli.commands.closed_loop``). For watch jobs, a
-sample is the time from sending a put to receiving its event. For lease jobs, a sample is one
-renewal message. CPU time and disk writes are read before and after the measured interval.
+sample is the time from sending a put to receiving its event. CPU time and disk writes are read
+before and after the measured interval.
 """
 
 import asyncio
@@ -12,39 +12,29 @@ import os
 import random
 import resource
 import time
-from array import array
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import partial
 from heapq import nlargest
-from itertools import cycle, islice, pairwise, repeat
+from itertools import pairwise, repeat
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from typing import Protocol
 
-from kvorum_cli.commands.closed_loop import VALUES, Call, Samples, prepared_calls, run_workers
+from kvorum_cli.commands.closed_loop import Call, Samples, prepared_calls, run_workers
 
-KEY_COUNT = 100_000
+KEY_COUNT = 20_000
 VALUE_BYTES = 256
-GET_SHARES = {"put": 0.0, "mixed": 0.9, "get": 1.0}
+GET_SHARES = {"put": 0.0, "get": 1.0}
 FILL_BATCH = 1_000
 FILL_BATCHES_IN_FLIGHT = 4
 GAPS_REPORTED = 10
-NUMBERS = 4_000
-"""The number of keys that ``increment`` uses."""
-COUNTER = b"counter"
 WATCHED = b"watched"
-LEASE_TTL_SECONDS = 15
-RENEWALS_PER_TTL = 3
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
-class Mismatch(Exception):
-    """A compare-and-swap found an unexpected value."""
-
-
 class Connection(Protocol):
-    """The key-value operations that each system's client must provide."""
+    """The operations that each system's client must provide."""
 
     counted_errors: tuple[type[Exception], ...]
     """Errors that are counted as failures without ending the load."""
@@ -55,25 +45,11 @@ class Connection(Protocol):
     async def get(self, key: bytes, /) -> object:
         """Read a value linearizably."""
 
-    async def increment(self, key: bytes, /) -> object:
-        """Add one to the decimal number in `key`."""
-
-    async def replace(self, key: bytes, old: bytes, new: bytes, /) -> object:
-        """Store `new` if the value is `old`; otherwise raise one of the `counted_errors`."""
-
     async def put_many(self, items: dict[bytes, bytes], /) -> object:
         """Store many values, each as a separate write."""
 
     async def close(self) -> None:
         """Close the connection."""
-
-
-@runtime_checkable
-class Coordination(Connection, Protocol):
-    """A connection that also provides counters, locks, watches and leases."""
-
-    async def adders(self, mode: str, clients: int, /) -> "list[Call]":
-        """Return one call per client that adds one to a shared counter."""
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> "list[Call]":
         """Return one function per lock in `names`. Each function acquires and releases its lock.
@@ -86,41 +62,25 @@ class Coordination(Connection, Protocol):
     ) -> AbstractAsyncContextManager[None]:
         """Open `watches` watches of `key` across `clients` clients; `on_value` gets each value."""
 
-    def keep_leases(
-        self, leases: int, ttl_seconds: int, sent: Callable[[], None], lost: Callable[[], None], /
-    ) -> AbstractAsyncContextManager[None]:
-        """Keep `leases` leases alive, renewing each RENEWALS_PER_TTL times per TTL.
-
-        Call `sent` for each renewal message, and `lost` at the end for each lease that expired.
-        """
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Job:
     """One workload. `operation` is one of:
 
-    * put, get, or mixed (nine gets per put)
+    * put or get
     * fill: write each key once
-    * increment: add one to one of NUMBERS keys
-    * cas: each worker replaces the value that it last wrote to its own key
-    * add/MODE: add one to a counter
     * lock: each worker acquires and releases its own lock; lock/one: all share one lock
     * watch/COUNT: put to a key that has COUNT watches
-    * lease/COUNT: keep COUNT leases alive
 
     The suffix /each gives every worker or watch its own client.
 
-    The job uses `keys` keys, numbered from `first_key`, in shuffled order. It ends after `seconds`,
-    or after `calls_max` calls (including the warm-up) if that is not 0.
     """
 
     operation: str
     in_flight: int = 256
     seconds: float = 5.0
     warm_up_seconds: float = 0.0
-    first_key: int = 0
     keys: int = KEY_COUNT
-    calls_max: int = 0
     servers: tuple[int, ...] = ()
 
     def line(self) -> bytes:
@@ -225,11 +185,7 @@ async def run(connection: Connection, job: Job) -> Measurement:
         case ["fill"]:
             return await _measured(job, partial(_fill, connection, job))
         case ["watch", count, *each]:
-            assert isinstance(connection, Coordination), job.operation
             return await _watch(connection, job, int(count), int(count) if each else 1)
-        case ["lease", count]:
-            assert isinstance(connection, Coordination), job.operation
-            return await _renew_leases(connection, job, int(count))
     calls_by_worker = await _calls_by_worker(connection, job)
     if job.warm_up_seconds:
         await _load(connection, calls_by_worker, job.warm_up_seconds)
@@ -237,35 +193,13 @@ async def run(connection: Connection, job: Job) -> Measurement:
 
 
 async def _calls_by_worker(connection: Connection, job: Job) -> list[Iterator[Call]]:
-    """Prepare the data that `job` needs, and return one iterator of calls per worker."""
+    """Return one iterator of calls per worker."""
     kind, *parameters = job.operation.split("/")
     clients = job.in_flight if "each" in parameters else 1
-    if kind == "cas":
-        first = job.first_key + job.keys + NUMBERS
-        keys = [key_of(number) for number in range(first, first + job.in_flight)]
-        values = [random.randbytes(VALUE_BYTES) for _ in range(VALUES)]
-        await connection.put_many(dict.fromkeys(keys, values[0]))
-        return [_replacements(connection, key, values) for key in keys]
-    if kind == "increment":
-        first = job.first_key + job.keys
-        numbers = [key_of(number) for number in range(first, first + NUMBERS)]
-        await connection.put_many(dict.fromkeys(numbers, b"0"))
-        return [map(partial, repeat(connection.increment), cycle(numbers))] * job.in_flight
-    if kind == "add":
-        assert isinstance(connection, Coordination), job.operation
-        adders = await connection.adders(parameters[0], clients)
-        return [repeat(adder) for adder in islice(cycle(adders), job.in_flight)]
     if kind == "lock":
-        assert isinstance(connection, Coordination), job.operation
         names = [f"lock-{0 if 'one' in parameters else number}" for number in range(job.in_flight)]
         return [repeat(locker) for locker in await connection.lockers(names, clients)]
-    calls = _calls(connection, job)
-    return [islice(calls, job.calls_max) if job.calls_max else calls] * job.in_flight
-
-
-def _replacements(connection: Connection, key: bytes, values: list[bytes]) -> Iterator[Call]:
-    """Return calls that each replace the previous call's value, starting from ``values[0]``."""
-    return (partial(connection.replace, key, old, new) for old, new in pairwise(cycle(values)))
+    return [_calls(connection, job)] * job.in_flight
 
 
 async def _measured(job: Job, work: Callable[[], Awaitable[Samples]]) -> Measurement:
@@ -309,8 +243,8 @@ def _calls(connection: Connection, job: Job) -> Iterator[Call]:
         raise ValueError(
             f"unknown operation {job.operation!r}; bench.load.Job lists the valid ones"
         )
-    keys = [key_of(job.first_key + number) for number in range(job.keys)]
-    random.Random(job.first_key + job.keys).shuffle(keys)
+    keys = [key_of(number) for number in range(job.keys)]
+    random.Random(job.keys).shuffle(keys)
     get_share = GET_SHARES[job.operation]
     return prepared_calls(connection.put, connection.get, keys, VALUE_BYTES, get_share)
 
@@ -323,7 +257,7 @@ async def _load(
     return samples
 
 
-async def _watch(connection: Coordination, job: Job, watches: int, clients: int) -> Measurement:
+async def _watch(connection: Connection, job: Job, watches: int, clients: int) -> Measurement:
     """Measure event latency, using puts whose values contain their send time."""
     events = Samples()
 
@@ -346,37 +280,14 @@ async def _watch(connection: Coordination, job: Job, watches: int, clients: int)
         return await _measured(job, work)
 
 
-async def _renew_leases(connection: Coordination, job: Job, leases: int) -> Measurement:
-    """Measure the cost of keeping `leases` leases alive for two renewal periods."""
-    messages = Samples()
-    lost: list[None] = []
-
-    def sent() -> None:
-        messages.began_ns.append(time.monotonic_ns())
-
-    async def work() -> Samples:
-        messages.began_ns = array("q")
-        # A single message may renew all leases. If it is slightly late, a measurement of only one
-        # period would contain no renewal.
-        await asyncio.sleep(2 * LEASE_TTL_SECONDS / RENEWALS_PER_TTL)
-        messages.ended_ns = messages.began_ns[:]
-        return messages
-
-    async with connection.keep_leases(leases, LEASE_TTL_SECONDS, sent, partial(lost.append, None)):
-        await asyncio.sleep(job.warm_up_seconds)
-        measurement = await _measured(job, work)
-    return dataclasses.replace(measurement, failures=len(lost))
-
-
 async def _fill(connection: Connection, job: Job) -> Samples:
     """Write every key once, in batches. Each key counts as a call with its batch's duration."""
     samples = Samples()
-    end = job.first_key + job.keys
-    starts = iter(range(job.first_key, end, FILL_BATCH))
+    starts = iter(range(0, job.keys, FILL_BATCH))
 
     async def write() -> None:
         for start in starts:
-            numbers = range(start, min(start + FILL_BATCH, end))
+            numbers = range(start, min(start + FILL_BATCH, job.keys))
             items = {key_of(number): random.randbytes(VALUE_BYTES) for number in numbers}
             began = time.monotonic_ns()
             await connection.put_many(items)

@@ -9,11 +9,60 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from statistics import median
 
-from bench.load import Measurement
+from bench.load import Job, Measurement
 
 Run = Callable[[], Awaitable[Measurement]]
 
 EMPTY_ROUNDS_MAX = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One workload. Rows with the same `setup` run on the same two clusters."""
+
+    name: str
+    operation: str
+    in_flight: int
+    setup: str
+
+
+def select(patterns: Sequence[str], rows: Sequence[Row]) -> list[Row]:
+    """Return the `rows` whose name contains all hyphen-separated words of any of the `patterns`.
+
+    Raise ValueError for a pattern that matches no row.
+
+    >>> rows = [Row(name, "", 1, "") for name in ("put-1-go", "put-16-go", "get-1-go")]
+    >>> [row.name for row in select(["put-1", "get"], rows)]
+    ['put-1-go', 'get-1-go']
+    """
+    selected: set[Row] = set()
+    for pattern in patterns:
+        matches = {row for row in rows if set(pattern.split("-")) <= set(row.name.split("-"))}
+        if not matches:
+            names = ", ".join(row.name for row in rows)
+            raise ValueError(f"no row matches {pattern!r}; the rows are {names}")
+        selected |= matches
+    return [row for row in rows if row in selected]
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The number and duration of the rounds, and the number of keys."""
+
+    rounds: int
+    seconds: float
+    keys: int
+
+    def job(self, row: Row, servers: tuple[int, ...]) -> Job:
+        """Return the job for one round. `servers` are the PIDs whose CPU time is measured."""
+        return Job(
+            operation=row.operation,
+            in_flight=row.in_flight,
+            seconds=self.seconds,
+            warm_up_seconds=min(1.0, self.seconds / 4),
+            keys=self.keys,
+            servers=servers,
+        )
 
 
 @dataclass(frozen=True, slots=True)

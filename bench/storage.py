@@ -1,9 +1,11 @@
 """Measure what it costs to store and replicate incompressible 8 KiB values in one partition.
 
 1. Load one node: disk use, bytes written and CPU time.
-2. Add a second member: CPU time. Then add a third.
-3. Restart the nodes with slow reads, and get uncached keys: the leader's longest pause.
+2. Add a second member: CPU time.
+3. Add a third. Restart with slow reads, and get uncached keys: the leader's longest pause.
 4. Stop a follower, write as much data again, and start it: the data that it receives.
+
+Each round uses a new cluster. A baseline runs only the load and the addition of a member.
 """
 
 import asyncio
@@ -14,78 +16,104 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from bench import large
-from bench.large import TIMEOUT_SECONDS, VALUE_BYTES, Result
-from bench.load import cpu_seconds
+from bench.large import TIMEOUT_SECONDS, VALUE_BYTES, Results
+from bench.load import cpu_seconds, written_bytes
 from kvorum_server.config import GIB
 from tests.kit.cluster import Cluster, NodeProcess, loopback
 
+OPTIONS = ("--snapshot-bytes-per-second", "1GiB")
+GROUP = 1
 COLD_GETS = 1500
+POLL_SECONDS = 0.1
 QUIET_SECONDS = 1.5
 
 
-async def measure(directory: Path, gib: float, baseline: Path | None) -> list[Result]:
-    """Run all phases with `gib` GiB of values. The nodes run the code in `baseline`, if given."""
-    cluster = Cluster(directory, 1, options=large.OPTIONS)
-    cluster.nodes[0].modules = baseline
+async def measure(
+    directory: Path, gib: float, rounds: int, baseline: Path | None, log: Callable[[str], None]
+) -> Results:
+    """Run all phases with `gib` GiB of values, in alternation with the packages in `baseline`."""
     keys = max(10, int(gib * GIB) // VALUE_BYTES)
-    results: list[Result] = []
-    try:
-        for phase in (_load, _add_members, _get_cold_keys, _miss_writes):
-            found = await phase(cluster, keys)
-            print(*(result.describe() for result in found), sep="\n", flush=True)
-            results += found
-    finally:
-        cluster.end()
+    results = Results()
+    for number in range(1, rounds + 1):
+        found = await _round(directory / "current", keys, None)
+        if baseline:
+            for name, other in (await _round(directory / "baseline", keys, baseline)).items():
+                found[f"{name}, baseline"] = other
+                if "CPU" in name:
+                    found[f"{name}, relative to the baseline"] = found[name] / other
+        log(f"round {number}: {found}")
+        results.add(found)
     return results
 
 
-async def _load(cluster: Cluster, keys: int) -> list[Result]:
+async def _round(directory: Path, keys: int, baseline: Path | None) -> dict[str, float]:
+    directory.mkdir()
+    cluster = Cluster(directory, 1, options=OPTIONS)
+    cluster.nodes[0].modules = baseline
+    try:
+        found = await _load(cluster, keys)
+        found["CPU seconds of adding a member, both nodes"] = await _add_member(cluster)
+        if not baseline:
+            await _add_member(cluster)
+            found |= await _get_cold_keys(cluster, keys)
+            found |= await _miss_writes(cluster, keys)
+    finally:
+        cluster.end()
+    shutil.rmtree(directory)
+    return found
+
+
+async def _load(cluster: Cluster, keys: int) -> dict[str, float]:
     (node,), size = cluster.nodes, keys * VALUE_BYTES
     cluster.start()
     await cluster.ready()
-    cpu, written = cpu_seconds(node.pid), _written_bytes(node)
+    cpu, written = cpu_seconds(node.pid), written_bytes(node.pid)
     await large.load(cluster, keys)
     await _wait_until_quiet(cluster)
-    return [
-        Result("state on disk after the load", large.disk_bytes(node.data / "state") / size, "x"),
-        Result("log on disk after the load", large.disk_bytes(node.data / "log") / size, "x"),
-        Result("bytes written for the load", (_written_bytes(node) - written) / size, "x"),
-        Result("CPU time of the load", cpu_seconds(node.pid) - cpu, "s"),
-    ]
+    return {
+        "state on disk per loaded byte": large.disk_bytes(node.data / "state") / size,
+        "log on disk per loaded byte": large.disk_bytes(node.data / "log") / size,
+        "bytes written per loaded byte": (written_bytes(node.pid) - written) / size,
+        "CPU seconds of the load": cpu_seconds(node.pid) - cpu,
+    }
 
 
-async def _add_members(cluster: Cluster, _keys: int) -> list[Result]:
-    first = cluster.nodes[0]
-    cpu: list[float] = []
+async def _add_member(cluster: Cluster) -> float:
+    """Add a voter, and return the CPU seconds that all nodes spent on it."""
+    first, (location,) = cluster.nodes[0], loopback(1)
+    arguments = ["--join", first.address, *OPTIONS]
+    node = NodeProcess(f"n{len(cluster.nodes) + 1}", location, first.data.parent, arguments)
+    node.modules = first.modules
     async with cluster.client(timeout=TIMEOUT_SECONDS) as kv:
-        for number, location in enumerate(loopback(2), start=2):
-            arguments = ["--join", first.address, *large.OPTIONS]
-            node = NodeProcess(f"n{number}", location, first.data.parent, arguments)
-            node.modules = first.modules
-            cluster.nodes.append(node)
-            node.start()
-            while await cluster.status(node) is None:
-                assert node.running, node.log
-            before = sum(cpu_seconds(one.pid) for one in cluster.nodes)
-            await kv.add_member(node.name, node.address)
-            await large.wait_for_voters(kv, number, cluster.nodes)
-            await _wait_until_quiet(cluster)
-            cpu.append(sum(cpu_seconds(one.pid) for one in cluster.nodes) - before)
-    return [Result("CPU time of adding a member, both nodes", cpu[0], "s")]
+        cluster.nodes.append(node)
+        node.start()
+        while await cluster.status(node) is None:
+            assert node.running, node.log
+        before = sum(cpu_seconds(one.pid) for one in cluster.nodes)
+        await kv.add_member(node.name, node.address)
+        while True:
+            membership = await kv.membership()
+            voters = min(len(group.voters) for group in membership.groups)
+            if membership.settled and voters == len(cluster.nodes):
+                break
+            assert all(one.running for one in cluster.nodes), "a node has exited"
+            await asyncio.sleep(POLL_SECONDS)
+    await _wait_until_quiet(cluster)
+    return sum(cpu_seconds(one.pid) for one in cluster.nodes) - before
 
 
-async def _get_cold_keys(cluster: Cluster, keys: int) -> list[Result]:
+async def _get_cold_keys(cluster: Cluster, keys: int) -> dict[str, float]:
     with _slow_reads(cluster.nodes[0].data.parent):
         await _restart(cluster)
     leader, pauses = await cluster.leader(), []
     wanted = [large.key(number) for number in random.sample(range(keys), min(keys, COLD_GETS))]
     async with cluster.client(timeout=TIMEOUT_SECONDS) as kv, cluster.client() as observer:
         await kv.get(large.key(0))
-        before = (await observer.status(leader.address)).groups[large.GROUP].term
+        before = (await observer.status(leader.address)).groups[GROUP].term
         started, gets = time.perf_counter(), asyncio.ensure_future(kv.get_many(wanted))
         while not pauses or not gets.done():
             sent = time.perf_counter()
@@ -95,16 +123,16 @@ async def _get_cold_keys(cluster: Cluster, keys: int) -> list[Result]:
         await gets
         seconds = time.perf_counter() - started
         await cluster.ready()
-        after = (await observer.status(leader.address)).groups[large.GROUP].term
+        after = (await observer.status(leader.address)).groups[GROUP].term
     await _restart(cluster)
-    return [
-        Result("cold gets", seconds, "s"),
-        Result("cold gets, slowest status request to the leader", max(pauses), "ms"),
-        Result("cold gets, elections", after - before, "terms"),
-    ]
+    return {
+        "cold gets, seconds": seconds,
+        "cold gets, slowest status request to the leader in ms": max(pauses),
+        "cold gets, elections": after - before,
+    }
 
 
-async def _miss_writes(cluster: Cluster, keys: int) -> list[Result]:
+async def _miss_writes(cluster: Cluster, keys: int) -> dict[str, float]:
     leader = await cluster.leader()
     follower = next(node for node in cluster.nodes if node is not leader)
     follower.kill()
@@ -115,15 +143,15 @@ async def _miss_writes(cluster: Cluster, keys: int) -> list[Result]:
     follower.start()
     while await cluster.applied(follower) < target:
         assert follower.running, follower.log
-        await asyncio.sleep(large.POLL_SECONDS)
+        await asyncio.sleep(POLL_SECONDS)
     received = _loopback_bytes() - received
-    snapshots = re.findall(rf"snapshot installed.* group={large.GROUP}", follower.log[offset:])
-    return [
-        Result("catch-up, snapshots", len(snapshots), "snapshots"),
-        Result("catch-up, traffic per missed byte", received / (keys * VALUE_BYTES), "x"),
-        Result("catch-up, CPU time of the leader", cpu_seconds(leader.pid) - cpu, "s"),
-        Result("catch-up, CPU time of the follower", cpu_seconds(follower.pid), "s"),
-    ]
+    snapshots = re.findall(rf"snapshot installed.* group={GROUP}", follower.log[offset:])
+    return {
+        "catch-up, snapshots": len(snapshots),
+        "catch-up, traffic per missed byte": received / (keys * VALUE_BYTES),
+        "catch-up, CPU seconds of the leader": cpu_seconds(leader.pid) - cpu,
+        "catch-up, CPU seconds of the follower": cpu_seconds(follower.pid),
+    }
 
 
 @contextlib.contextmanager
@@ -151,14 +179,11 @@ async def _restart(cluster: Cluster) -> None:
 async def _wait_until_quiet(cluster: Cluster) -> None:
     """Wait for the end of flushes and compactions."""
     before = -GIB
-    while (now := sum(_written_bytes(one) for one in cluster.nodes if one.running)) > before + 1e6:
+    while (
+        now := sum(written_bytes(one.pid) for one in cluster.nodes if one.running)
+    ) > before + 1e6:
         before = now
         await asyncio.sleep(QUIET_SECONDS)
-
-
-def _written_bytes(node: NodeProcess) -> int:
-    counters = Path(f"/proc/{node.pid}/io").read_text()
-    return int(counters.partition("\nwrite_bytes:")[2].split()[0])
 
 
 def _loopback_bytes() -> int:

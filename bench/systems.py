@@ -1,16 +1,12 @@
 """A common interface to the systems under test, and their client processes.
 
-A system provides endpoints, server PIDs and its supported operations. This module defines the
-kvorum systems and ``Testbed``, which runs systems with their clients. The other systems are in
-``etcd_nodes`` and ``redis_server``. The caller removes the data directory.
+This module defines the kvorum systems and ``Testbed``, which runs systems with their clients. etcd
+is in ``etcd_nodes``. The caller removes the data directory.
 """
 
 import asyncio
 import os
-import signal
-import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
@@ -20,15 +16,6 @@ from tests.kit.cluster import Cluster, NodeProcess, eventually, python_path
 from tests.kit.guarded import GuardedCluster
 
 ROOT = Path(__file__).resolve().parents[1]
-GO_RECIPES, SHORT_TIMEOUT = "etcd, Go recipes", "etcd, short timeout"
-"""The display names of two variants of the etcd client.
-
-One implements the recipes of etcd's Go client, such as its lock. The other has a short request
-timeout.
-"""
-KVORUM_TLS = "kvorum with TLS"
-ALL_OPERATIONS: frozenset[str] = frozenset()
-"""The ``operations`` of a system that supports all of them."""
 LINE_BYTES_MAX = 1 << 20
 """The maximum length of a result line from a client process."""
 
@@ -37,10 +24,6 @@ class System(Protocol):
     """A set of servers under test."""
 
     name: str
-    python: str
-    """The interpreter that has the client library."""
-    operations: frozenset[str]
-    """The supported job operations, or ALL_OPERATIONS."""
 
     @property
     def processes(self) -> tuple[int, ...]:
@@ -60,8 +43,6 @@ class KvorumSystem:
     """A kvorum cluster. With `modules`, nodes and client import kvorum from that directory."""
 
     name = "kvorum"
-    python = sys.executable
-    operations = ALL_OPERATIONS
 
     def __init__(self, cluster: Cluster, modules: Path | None = None) -> None:
         self.cluster = cluster
@@ -101,7 +82,7 @@ class KvorumSystem:
 class SecuredSystem(KvorumSystem):
     """A kvorum cluster with TLS and auth. The client authenticates with a certificate."""
 
-    name = KVORUM_TLS
+    name = "kvorum with TLS"
     cluster: GuardedCluster
 
     async def endpoints(self) -> str:
@@ -113,52 +94,6 @@ class GrpcSystem(KvorumSystem):
     """A kvorum cluster whose client uses the gRPC transport instead of frames."""
 
     name = "kvorum over grpc"
-
-
-class SameNodes:
-    """A system that reuses the servers of `system` with a different client library.
-
-    `system` must be started first.
-    """
-
-    def __init__(
-        self,
-        name: str,
-        system: System,
-        *,
-        python: str = "",
-        operations: frozenset[str] = ALL_OPERATIONS,
-    ) -> None:
-        self.name = name
-        self.python = python or system.python
-        self.operations = operations
-        self._system = system
-
-    @property
-    def processes(self) -> tuple[int, ...]:
-        return self._system.processes
-
-    async def start(self) -> None:
-        """Do nothing, because this object only borrows servers that are already running."""
-
-    async def endpoints(self) -> str:
-        return await self._system.endpoints()
-
-    def end(self) -> None:
-        """Do nothing, because this object does not own the servers that it uses."""
-
-
-def supports(system: System, operation: str) -> bool:
-    """Return whether `system` supports `operation`."""
-    return system.operations == ALL_OPERATIONS or operation in system.operations
-
-
-def missing_modules(python: str, module: str) -> str:
-    """Return an error message if `python` lacks `module` or uvloop, otherwise ""."""
-    command = [python, "-c", f"import {module}, uvloop"]
-    if subprocess.run(command, capture_output=True, check=False).returncode:
-        return f"{python} has no {module} (pip install -r requirements/bench.txt)"
-    return ""
 
 
 class ClientProcess:
@@ -175,7 +110,7 @@ class ClientProcess:
         if isinstance(self.system, KvorumSystem):
             environment = os.environ | {"PYTHONPATH": python_path(self.system.modules)}
         self._process = await asyncio.create_subprocess_exec(
-            *(self.system.python, "-m", "bench.client", self.system.name, endpoints),
+            *(sys.executable, "-m", "bench.client", self.system.name, endpoints),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             cwd=ROOT,
@@ -230,12 +165,3 @@ class Testbed:
             await client.end()
         for system in self.systems:
             system.end()
-
-
-async def stop_nodes(cluster: Cluster, number: signal.Signals) -> float:
-    """Signal all nodes and return the seconds until they have exited."""
-    started = time.monotonic()
-    for node in cluster.nodes:
-        node.signal(number)
-    await asyncio.gather(*(asyncio.to_thread(node.wait) for node in cluster.nodes))
-    return time.monotonic() - started

@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from statistics import fmean, median, quantiles
-from typing import get_args
 
 from bench.load import cpu_seconds
 from bench.systems import KvorumSystem
@@ -47,13 +46,11 @@ class Case:
 
 
 def cases() -> list[Case]:
-    """Return the benchmark cases: plain puts, and transactions with two- and three-phase commit."""
-    return [Case(0, "2pc", MANY_KEYS)] + [
-        Case(participants, protocol, keys)
-        for keys in (MANY_KEYS, FEW_KEYS)
-        for participants in (1, 2, 4)
-        # With one partition the two protocols are identical, so only the first is measured.
-        for protocol in get_args(Protocol)[: 1 if participants == 1 else 2]
+    """Return the benchmark cases, starting with plain puts."""
+    return [
+        *(Case(participants, "2pc", MANY_KEYS) for participants in (0, 1, 2, 4)),
+        Case(2, "3pc", MANY_KEYS),
+        Case(2, "2pc", FEW_KEYS),
     ]
 
 
@@ -67,6 +64,8 @@ async def measure(
         endpoints = await system.endpoints()
         clients = [AsyncClient(endpoints, timeout=30.0) for _ in range(CLIENTS)]
         counted = 0
+        for case in cases():  # a warm-up, so that the first round finds open sessions
+            counted += case.participants * await _round(system, clients, case, seconds)
         for number in range(rounds):
             for case in found:
                 counted += case.participants * await _round(system, clients, case, seconds)
@@ -151,15 +150,17 @@ def table(cases: Sequence[Case]) -> Iterator[str]:
     rates = "per second | relative to puts"
     yield f"| partitions | protocol | keys per partition | {rates} | {times} |"
     yield "|---" * 10 + "|"
-    puts = median(cases[0].per_second)
     for case in cases:
         minimum, maximum = min(case.per_second), max(case.per_second)
+        ratios = [
+            one / puts for one, puts in zip(case.per_second, cases[0].per_second, strict=True)
+        ]
         fields = (
             str(case.participants or "plain puts"),
             case.protocol if case.participants > 1 else "",
             f"{case.keys:,}",
             f"{median(case.per_second):,.0f} ({minimum:,.0f}..{maximum:,.0f})",
-            f"{median(case.per_second) / puts:.2f}",
+            f"{median(ratios):.2f} ({min(ratios):.2f}..{max(ratios):.2f})",
             f"{median(case.latencies_ms):.1f}",
             f"{_p99(case.latencies_ms):,.1f}",
             f"{max(case.latencies_ms):,.0f}",

@@ -70,7 +70,7 @@ def failover(options: argparse.Namespace, net: Network) -> int:
     settings = settings_of(options)
     with tempfile.TemporaryDirectory(prefix="kvorum-chaos-") as name:
         work = outages_of(options.kind, net, settings, options.times, progress(), Path(name))
-        show_outages(options.kind, [one.milliseconds for one in asyncio.run(work)])
+        show_outages(options.kind, asyncio.run(work))
     return 0
 
 

@@ -11,12 +11,12 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from bench.failover import InjectedFault, Kill, Outage, Victim, measure
+from bench.failover import InjectedFault, Kill, measure
 from bench.systems import KvorumSystem
 from tests.chaos.cluster import Settings, node_names
 from tests.chaos.network import Network
 from tests.chaos.topology import NetworkFaults, both_directions
-from tests.kit.cluster import Cluster
+from tests.kit.cluster import Cluster, NodeProcess
 
 KINDS = ("kill", "stop", "partition")
 
@@ -24,10 +24,10 @@ KINDS = ("kill", "stop", "partition")
 class Stop:
     """Pauses a node with SIGSTOP and resumes it with SIGCONT."""
 
-    def inject(self, victim: Victim) -> None:
+    def inject(self, victim: NodeProcess) -> None:
         victim.signal(signal.SIGSTOP)
 
-    def undo(self, victim: Victim) -> None:
+    def undo(self, victim: NodeProcess) -> None:
         victim.signal(signal.SIGCONT)
 
 
@@ -37,11 +37,11 @@ class CutOff:
     def __init__(self, network: Network) -> None:
         self._network = network
 
-    def inject(self, victim: Victim) -> None:
+    def inject(self, victim: NodeProcess) -> None:
         others = set(self._network.topology.hosts) - {victim.name}
         self._network.set(NetworkFaults(cuts=both_directions([victim.name], others)))
 
-    def undo(self, victim: Victim) -> None:
+    def undo(self, victim: NodeProcess) -> None:
         assert victim.running, f"{victim.name} exited during a network partition"
         self._network.set(NetworkFaults())
 
@@ -65,8 +65,8 @@ async def outages_of(
     times: int,
     report_progress: Callable[[str], None],
     output_path: Path,
-) -> list[Outage]:
-    """Inject the fault `kind` into a new cluster `times` times, and return the outages."""
+) -> list[float]:
+    """Inject the fault `kind` into a new cluster `times` times, and return the outages in ms."""
     locations = [network.location(name) for name in node_names(settings.nodes)]
     options = ["--replicas", str(settings.nodes), *settings.agreement()]
     cluster = Cluster(output_path, settings.nodes, options=options, locations=locations)

@@ -1,0 +1,169 @@
+"""Measure the Python client library against etcd, against other options, or against a revision."""
+
+import asyncio
+import contextlib
+import signal
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+
+from bench import ratios
+from bench.etcd_nodes import EtcdSystem
+from bench.load import Job
+from bench.ratios import Comparison, Row, Settings
+from bench.systems import GrpcSystem, KvorumSystem, SecuredSystem, System, Testbed
+from tests.kit.cluster import Cluster
+from tests.kit.guarded import GuardedCluster
+
+PAUSED_SECONDS, RUNNING_SECONDS = 0.020, 0.005
+"""How long a slow follower is stopped, and how long it runs in between."""
+
+REVISION_ROWS = tuple(
+    Row(f"{operation}-{count}", operation, count, "")
+    for operation in ("put", "get")
+    for count in (1, 256)
+)
+CLIENT_ROWS = (
+    *REVISION_ROWS,
+    Row("lock-1", "lock", 1, ""),
+    Row("lock-64", "lock", 64, ""),
+    Row("handoff-32", "lock/one/each", 32, ""),
+    Row("watch-1", "watch/100/each", 1, ""),
+)
+OPTION_ROWS = tuple(
+    Row(f"{setup}-{operation}-{count}", operation, count, setup)
+    for setup, operation, count in (
+        ("tls", "put", 256),
+        ("tls", "get", 256),
+        ("grpc", "put", 1),
+        ("grpc", "put", 256),
+        ("partitions", "put", 256),
+        ("paxos", "put", 1),
+        ("paxos", "put", 256),
+        ("quorum", "put", 1),
+    )
+)
+
+Log = Callable[[str], None]
+
+
+async def against_etcd(
+    directory: Path, rows: Sequence[Row], settings: Settings, etcd: str, log: Log
+) -> list[Comparison]:
+    """Compare kvorum and its client library with the program `etcd` and aetcd."""
+    if reason := EtcdSystem.missing(etcd):
+        raise SystemExit(reason)
+    if find_spec("aetcd") is None:
+        raise SystemExit("aetcd is not installed (pip install -r requirements/bench.txt)")
+    other = EtcdSystem(directory, etcd)
+    async with _filled([KvorumSystem(Cluster(directory)), other], settings) as testbed:
+        return await _compare(testbed, other.release(), rows, settings, log)
+
+
+async def against_revision(
+    directory: Path, rows: Sequence[Row], settings: Settings, baseline: Path, log: Log
+) -> list[Comparison]:
+    """Compare this revision with the server and client library in the directory `baseline`."""
+    compiled = any(baseline.glob("kvorum_server/*/*.so"))
+    log(f"baseline: {baseline}, {'compiled' if compiled else 'interpreted'}")
+    # The load generator is part of kvorum_cli, and must be the current one for both revisions.
+    packages = _new(directory / "packages")
+    for entry in baseline.iterdir():
+        if entry.name != "kvorum_cli":
+            (packages / entry.name).symlink_to(entry)
+    systems = [
+        KvorumSystem(Cluster(_new(directory / "current"))),
+        KvorumSystem(Cluster(_new(directory / "baseline")), packages),
+    ]
+    async with _filled(systems, settings) as testbed:
+        return await _compare(testbed, "baseline", rows, settings, log)
+
+
+async def against_defaults(
+    directory: Path, rows: Sequence[Row], settings: Settings, log: Log
+) -> list[Comparison]:
+    """Compare a cluster that uses an option with one that does not, for each setup in `rows`."""
+    comparisons = []
+    for setup in dict.fromkeys(row.setup for row in rows):
+        systems = _systems(setup, _new(directory / setup), _new(directory / f"no-{setup}"))
+        async with _filled(systems, settings) as testbed, contextlib.AsyncExitStack() as stack:
+            if setup == "quorum":
+                for system in systems:
+                    await stack.enter_async_context(_one_fast_follower(system.cluster))
+            selected = [row for row in rows if row.setup == setup]
+            comparisons += await _compare(testbed, "default", selected, settings, log)
+    return comparisons
+
+
+def _systems(setup: str, own: Path, other: Path) -> tuple[KvorumSystem, KvorumSystem]:
+    """Return a cluster with the option of `setup` in `own`, and its baseline in `other`."""
+    paxos = ("--consensus", "paxos")
+    match setup:
+        case "tls":
+            system: KvorumSystem = SecuredSystem(GuardedCluster(own))
+        case "grpc":
+            system = GrpcSystem(Cluster(own, options=("--peer-transport", "grpc")))
+        case "partitions":
+            system = KvorumSystem(Cluster(own, options=("--partitions", "16")))
+        case "paxos":
+            system = KvorumSystem(Cluster(own, options=paxos))
+        case _:
+            five = (*paxos, "--replicas", "5")
+            system = KvorumSystem(Cluster(own, 5, options=(*five, "--write-quorum", "2")))
+            return system, KvorumSystem(Cluster(other, 5, options=five))
+    return system, KvorumSystem(Cluster(other))
+
+
+def _new(directory: Path) -> Path:
+    directory.mkdir()
+    return directory
+
+
+@contextlib.asynccontextmanager
+async def _filled(systems: Sequence[System], settings: Settings) -> AsyncIterator[Testbed]:
+    async with Testbed(systems) as testbed:
+        for client in testbed.clients:
+            await client.run(Job(operation="fill", keys=settings.keys))
+        yield testbed
+
+
+async def _compare(
+    testbed: Testbed, baseline_name: str, rows: Sequence[Row], settings: Settings, log: Log
+) -> list[Comparison]:
+    comparisons = []
+    for row in rows:
+        run, baseline = (
+            partial(client.run, settings.job(row, client.system.processes))
+            for client in testbed.clients
+        )
+        result = await ratios.compare(row.name, run, baseline_name, baseline, settings.rounds)
+        log(ratios.row(result))
+        comparisons.append(result)
+    return comparisons
+
+
+@contextlib.asynccontextmanager
+async def _one_fast_follower(cluster: Cluster) -> AsyncIterator[None]:
+    """Keep all followers but one stopped most of the time, without making them appear dead."""
+    leader = await cluster.leader()
+    _, *slow = (node for node in cluster.nodes if node is not leader)
+
+    def send(number: signal.Signals) -> None:
+        for node in slow:
+            node.signal(number)
+
+    async def pause_repeatedly() -> None:
+        while True:
+            send(signal.SIGSTOP)
+            await asyncio.sleep(PAUSED_SECONDS)
+            send(signal.SIGCONT)
+            await asyncio.sleep(RUNNING_SECONDS)
+
+    task = asyncio.create_task(pause_repeatedly())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        send(signal.SIGCONT)
