@@ -47,12 +47,16 @@ def deliver_uncommitted_events(patch: pytest.MonkeyPatch) -> None:
     """Watches receive the events of entries that are appended but not yet committed."""
     original = WatchManager._changes
 
+    class TimedOverlay(Overlay):
+        def clock(self) -> float:
+            return self.engine.clock()
+
     def changes_ahead(self: WatchManager, group: GroupId) -> Changes | None:
         known = original(self, group)
         if known is None:
             return None
         replica = self._replicas[group]
-        overlay = Overlay(known._engine)
+        overlay = TimedOverlay(known._engine)
         ahead = KvMachine(space=replica.space, overlay=overlay, config=self._config, group=group)
         log = replica.consensus.log
         for entry in log.entries(replica.applied[0] + 1, log.last_index):

@@ -8,8 +8,8 @@ The resource also tracks its holders and raises Violation in these cases:
 
 * A token is issued twice, or a later holder has a smaller token. Tokens must increase in the order
   in which the waiters arrived.
-* A process enters while another holder has not been notified that it lost the lock. Paused holders
-  are exempt. If clocks drift, only the tokens are checked.
+* A process enters or writes while an earlier holder does not know that it lost the lock. Paused
+  holders are exempt. If clocks drift, only the tokens are checked.
 """
 
 import asyncio
@@ -55,15 +55,9 @@ class Resource:
         enters = f"{process.name} enters {self.name} with token {token}"
         process.require(not is_lost(), f"{enters}, but its lock is already lost")
         process.require(token > self._entered, f"{enters} after the newer token {self._entered}")
-        for other in self._inside if self._clocks_agree else ():
-            knows = other.is_lost() or not other.process.is_awake
-            process.require(
-                knows,
-                f"{enters}, but {other.process.name} was not notified that it lost token "
-                f"{other.token}",
-            )
         process.note(f"enters {self.name} with token {token}")
         self._entered = token
+        self._check_former_holders()
         holder = Holder(process, token, is_lost)
         self._inside.append(holder)
         try:
@@ -74,6 +68,7 @@ class Resource:
 
     async def write(self, token: int) -> bool:
         """Write with `token`. Return False if the resource has seen a newer token."""
+        self._check_former_holders()
         response: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def arrive() -> None:
@@ -85,6 +80,15 @@ class Resource:
 
         self._later(arrive)
         return await response
+
+    def _check_former_holders(self) -> None:
+        """Check that each running holder with a superseded token knows that it lost the lock."""
+        for holder in self._inside if self._clocks_agree else ():
+            holder.process.require(
+                holder.token == self._entered or holder.is_lost() or not holder.process.is_awake,
+                f"token {self._entered} has entered {self.name}, but {holder.process.name} was not "
+                f"notified that it lost token {holder.token}",
+            )
 
     def _later(self, action: Action) -> None:
         self._scheduler.after(int(self._generator.expovariate(1 / MILLISECOND)), action)
