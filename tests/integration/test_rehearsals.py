@@ -1,4 +1,4 @@
-"""Run the disaster recovery procedures of docs/operate/backup-and-repair.md as written.
+"""Run the disaster recovery procedures of docs/operate/backup-and-repair.md and drills.md.
 
 Only the ports differ. In the expected output, ``...`` matches any text, and CLUSTER_ID matches the
 cluster ID, which later commands reuse.
@@ -17,11 +17,8 @@ from tests.integration.test_readme import run, steps
 from tests.kit.cluster import eventually, free_ports
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/operate/backup-and-repair.md"
-REHEARSALS = dict(
-    re.findall(
-        r"<!-- rehearsal: (.*?) -->\n```console\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL
-    )
-)
+TEXT = PAGE.read_text("utf-8") + Path(__file__).with_name("drills.md").read_text("utf-8")
+REHEARSALS = dict(re.findall(r"<!-- rehearsal: (.*?) -->\n```console\n(.*?)```", TEXT, re.DOTALL))
 PORTS = 6
 ENDPOINTS = "export KVORUM_ENDPOINTS="
 
@@ -60,7 +57,7 @@ def run_step(command: str, endpoints: str, directory: Path) -> str:
     return shown
 
 
-def test_docs_contain_three_recovery_procedures() -> None:
+def test_three_recovery_procedures_are_found() -> None:
     assert len(REHEARSALS) == 3
 
 

@@ -30,24 +30,52 @@ SOURCE_ROOTS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "
 
 TABLE_START = "<!-- Generated from server/kvorum_server/config.py by `make fix`. -->\n"
 TABLE_END = "<!-- End of generated text. -->\n"
+ADVANCED = (
+    "entry_commands_max",
+    "entry_bytes_max",
+    "apply_commands_max",
+    "turn_reply_bytes_max",
+    "scan_slice_rows",
+    "backup_slice_rows",
+    "compaction_slice_rows",
+    "state_hash_slice_rows",
+    "checkpoint_entries",
+    "checkpoint_age_ms",
+    "claim_idle_ms",
+    "log_tail_entries",
+    "append_inflight_max",
+    "learner_lag_entries_max",
+    "reconnect_wait_ms_max",
+    "switch_interval_us",
+)
+"""The options that the page lists in a last section instead of under their topic."""
 
 
 def read(path: str | Path) -> str:
     return (ROOT / path).read_text(encoding="utf-8")
 
 
+def option_row(option: dataclasses.Field[object]) -> str:
+    shown = f"`{default_of(option.name)}`" if default_of(option.name) else "none"
+    description = str(option.metadata["help"])
+    minimum = option.metadata["minimum"]
+    if minimum is not None and minimum > 1:
+        description += f" At least {amount_of(option.name, minimum)}."
+    if option.name in CLUSTER_SETTINGS:
+        description += " **Fixed for the life of the cluster.**"
+    return f"| `{option.name}` | {shown} | {description} |\n"
+
+
 def option_tables() -> Iterator[str]:
-    for option in dataclasses.fields(Config):
-        if option.name in GROUPS:
-            yield f"\n### {GROUPS[option.name]}\n\n| option | default | meaning |\n|---|---|---|\n"
-        shown = f"`{default_of(option.name)}`" if default_of(option.name) else "none"
-        description = str(option.metadata["help"])
-        minimum = option.metadata["minimum"]
-        if minimum is not None and minimum > 1:
-            description += f" At least {amount_of(option.name, minimum)}."
-        if option.name in CLUSTER_SETTINGS:
-            description += " **Fixed for the life of the cluster.**"
-        yield f"| `{option.name}` | {shown} | {description} |\n"
+    columns = "| option | default | meaning |\n|---|---|---|\n"
+    options = {option.name: option for option in dataclasses.fields(Config)}
+    for name, option in options.items():
+        if name in GROUPS:
+            yield f"\n### {GROUPS[name]}\n\n{columns}"
+        if name not in ADVANCED:
+            yield option_row(option)
+    yield f"\n### Advanced\n\nThese internal limits rarely need a change.\n\n{columns}"
+    yield from (option_row(options[name]) for name in ADVANCED)
 
 
 def test_option_table_matches_config() -> None:
@@ -157,6 +185,7 @@ def test_changelog_has_valid_format() -> None:
     assert releases[0] == "Unreleased"
     numbers = [tuple(map(int, name.split("."))) for name in (version[1], *releases[1:])]
     assert numbers == sorted(numbers, reverse=True), "versions must be in descending order"
+    assert re.findall(r"^## \[(.+?)\] - \d{4}-\d\d-\d\d$", text, re.MULTILINE) == releases[1:]
     kinds = set(re.findall(r"^### (.+)$", text, re.MULTILINE))
     assert kinds - {"Upgrade notes"} <= {
         "Added",
