@@ -153,10 +153,8 @@ def usage_line(error: click.UsageError) -> str:
 
 
 def hint_for(error: click.NoSuchOption) -> str:
-    """Return a hint to add to click's "no such option" error, or "". The hint suggests ``--`` if
-    the rejected word was probably meant as an argument.
-
-    The argument may be a negative number, or an option of the command that is to be run.
+    """Return a hint to use ``--`` if the unknown option was probably an argument, such as a
+    negative number or an option of the command to run. Otherwise return "".
     """
     if error.option_name[1:2].isdigit():
         return "; a value that begins with a dash goes after --"

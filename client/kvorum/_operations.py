@@ -35,10 +35,8 @@ check that the number fits into 64 bits.
 """
 
 TXN_DEPTH_MAX = 32
-"""The maximum depth to which the client lets txns be nested inside txns.
-
-Nodes have their own limit, `transaction_depth_max`. The client checks too, because a node cannot
-even parse a very deeply nested txn. All requests that were sent in the same frame would then fail.
+"""The client's limit on nested txns. A node could not parse a very deep txn, which would fail all
+requests in its frame.
 """
 REQUEST_BYTES_CEILING = 7 << 20
 """The limit even if `request_bytes_max` is higher, because a request must fit in one frame."""
@@ -182,11 +180,8 @@ def glob_of(
 
 
 def check_everything(key: bytes, range_end: bytes, everything: bool) -> str | None:
-    """Return a warning if a range delete covers all keys but the caller did not pass
-    `everything=True`. Otherwise return None.
-
-    An unset variable can produce such a range by accident. Raise `InvalidRequest` if
-    `everything=True` is combined with a narrower range.
+    """Return a warning if a range covers all keys without `everything`, as after an unset variable.
+    Raise `InvalidRequest` if `everything` is combined with a narrower range.
     """
     covers_all = (key, range_end) == (FIRST_KEY, TO_THE_END)
     if everything and not covers_all:

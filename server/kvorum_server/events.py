@@ -1,15 +1,10 @@
-"""The inputs (events) and outputs (effects) of a node's replication logic.
+"""The inputs (events) and outputs (effects) of ``ReplicaManager.turn``.
 
-``ReplicaManager.turn`` receives a batch of events, such as incoming messages. It does no I/O
-itself, but returns effects, such as messages to send.
+The code in ``node/``, or the simulator, creates the events and performs the effects. It also reads
+the manager's state directly, for example to report status.
 
-In production, the code in ``node/`` creates the events and performs the effects. That code also
-reads the manager's state directly, for example to report status. In tests, a simulator takes its
-place, so the same replication logic runs in both.
-
-The dataclasses that are instantiated for every request are not frozen, because frozen dataclasses
-are slow to construct. The most frequent ones also have a hand-written ``__init__`` (see
-``types.py``).
+The classes that every request creates are not frozen, because that is slow. The most frequent ones
+also have a hand-written ``__init__`` (see ``types.py``).
 """
 
 from dataclasses import dataclass
@@ -284,11 +279,8 @@ class Write:
 
 @dataclass(slots=True)
 class Reply:
-    """The results of a batch of requests that one client connection sent to one Raft group.
-
-    ``results[i]`` is the serialized ``Result`` message for the request whose id is ``ids[i]``.
-    ``term``, ``log_time`` and ``revision`` report the group's Raft term, clock (ms) and key-value
-    revision to the client.
+    """The results for one connection from one group: ``results[i]`` is the encoded ``Result`` of
+    the request ``ids[i]``.
     """
 
     connection: int
@@ -316,11 +308,8 @@ class Watched:
         self.events = events or []
         """Pairs of watch id and encoded WatchEvents (without the id), in log order."""
         self.progress = progress or {}
-        """Progress notifications to send, as a map from Raft group to (revision, watch id).
-
-        Watch ids increase in order of creation. For example, (90, 3) means that the group's watches
-        with ids up to 3 have received their events up to revision 90. Newer watches are not
-        covered.
+        """Progress notifications by group. (90, 3) means that the watches with ids up to 3 have
+        received their events up to revision 90; newer watches are not covered.
         """
         self.ended = ended or []
 
@@ -337,11 +326,8 @@ class Transition:
 
 @dataclass(slots=True)
 class Served:
-    """The times at which a batch of completed requests reached each processing stage. The node
-    computes latency metrics from these times.
-
-    All requests in the batch have the same operation and arrival time. Times are in seconds on the
-    node's monotonic clock, or 0 for a stage that does not apply.
+    """When requests with the same operation and arrival time reached each stage, for latency
+    metrics. Times are monotonic seconds, or 0 for a stage that does not apply.
     """
 
     group: GroupId
@@ -354,11 +340,7 @@ class Served:
     node's monotonic clock. 0 for read requests.
     """
     agreed_at: float
-    """The time at which a batch of requests stopped waiting for other replicas, in seconds on the
-    node's monotonic clock.
-
-    Writes wait until they are committed. Reads wait until the replica is known to be up to date.
-    """
+    """When the writes were committed, or the replica was known to be current for the reads."""
     example: Submission | Query
     """The first request that was recorded in this batch. The slow request log shows this request's
     key if the requests in the batch took too long.

@@ -82,11 +82,10 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """A command that the leader of one Raft group should send to another group, for example as a
-    step of a two-phase commit.
+    """A command that a leader should send to another group, such as a step of a two-phase commit.
 
-    When the other group responds, the leader passes the response to the callback ``conclude``. The
-    callback returns a command for the leader to append to its own log, or None to retry later.
+    ``conclude`` receives the response, and returns a command for the leader's own log, or None to
+    retry later.
     """
 
     name: bytes
@@ -162,31 +161,24 @@ class StateMachine(Protocol):
     """
 
     effort: int
-    """A running total of the work that applied commands have done, used to limit how much is
-    applied at a time.
-
-    It grows by one for each key that a range operation visits, and by one for each KiB of
-    overwritten or deleted values.
+    """The total work of applied commands, which limits a turn: one for each key that a range
+    visits, and one for each KiB of overwritten or deleted values.
     """
 
     def admit(self, submission: Submission) -> Error | None:
-        """Validate the command `submission` before it is appended to the replicated log. Return the
-        error to reject it with, or None to accept it.
+        """Return the error with which to reject `submission` before it is appended, or None.
 
-        This checks size limits, key ranges and nesting depth, and rejects unknown kinds of command.
-        The result depends only on `submission`, the cluster's feature level and the server options.
-
-        Unknown protobuf fields are not checked here. The caller does that once for each batch of
-        commands.
+        The result depends only on `submission`, the feature level and the options. The caller
+        checks for unknown protobuf fields, once per batch.
         """
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the list indexes of the commands in `submissions` that must not run yet, because
-        earlier requests are waiting for the same keys.
+        """Return the indexes of the `submissions` that must yield to earlier requests for their
+        keys.
 
-        The waiting requests are not part of the replicated state. Never call this method while
-        applying a log entry, or the replicas would diverge.
+        The waiting requests are not replicated, so calling this from ``apply`` would make replicas
+        diverge.
         """
         ...
 
@@ -203,13 +195,10 @@ class StateMachine(Protocol):
         ...
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Apply the next log entry, and return one encoded Result per command in it, in order.
+        """Apply the next entry, and return one encoded Result per command.
 
-        `submissions` holds the entry's commands if the caller has already parsed them, as the
-        leader has. If it is None, this method parses the entry's payload.
-
-        An entry without commands, or with a malformed payload, has no results. It only advances the
-        applied index and the group's clock.
+        `submissions` holds the commands if the caller has already parsed them. An empty or
+        malformed entry has no results, and only advances the applied index and the log time.
         """
         ...
 
@@ -218,21 +207,15 @@ class StateMachine(Protocol):
         ...
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Run `query` against this state machine's data. Call this only after the rows of all
-        applied entries are written to the storage engine.
+        """Run `query`. The rows of all applied entries must have been written to the engine.
 
-        `log_time` is the current time (ms) on the clock that timestamps log entries. It must not be
-        earlier than the timestamp of the last applied entry. `last_index` is the index of the last
-        entry in this replica's log.
+        `log_time` must not precede the last applied entry. `last_index` is the end of this
+        replica's log.
         """
         ...
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the maintenance commands that are due, at most one of each kind. `log_time` is the
-        cluster's clock: the millisecond timestamp that the leader writes into log entries.
-
-        The leader proposes them. Examples are automatic compaction and lease expiry.
-        """
+        """Return the due maintenance commands, such as lease expiry, at most one of each kind."""
         ...
 
     def deferred_requests(

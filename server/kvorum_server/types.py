@@ -39,11 +39,8 @@ class EntryKind(enum.IntEnum):
 
 @dataclass(slots=True, unsafe_hash=True)
 class Entry:
-    """A Raft log entry. A COMMANDS entry contains a batch of client commands for one group.
-
-    ``stamp`` is the entry's timestamp in milliseconds, and never decreases along the log. ``level``
-    is the version of the command semantics (the *feature level*) that every replica must use to
-    apply the payload.
+    """A log entry. ``stamp`` is its log time, which never decreases along the log. ``level`` is the
+    feature level under which every replica must apply the payload.
     """
 
     index: Final[int]
@@ -242,11 +239,10 @@ class SnapshotMeta:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteRequest:
-    """Checks whether the receiver would vote for the sender in ``term`` (Ongaro's thesis, 9.6). It
-    does not change the receiver's state.
+    """Checks, without changing the receiver, whether it would vote in ``term`` (Ongaro's thesis,
+    9.6).
 
-    kvorum supports both Raft and Multi-Paxos, and both use this message. With Multi-Paxos,
-    ``commit`` is the sender's commit index. With Raft, it is 0. The same holds for VoteRequest.
+    As in VoteRequest, ``commit`` is the sender's commit index with Multi-Paxos, and 0 with Raft.
     """
 
     term: int
@@ -286,11 +282,8 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """The response to a VoteRequest.
-
-    ``last_index`` and ``last_term`` identify the voter's last log entry. They are set only with
-    Multi-Paxos, the optional alternative to Raft. There, the winner of an election uses them to
-    find the voter from which to fetch missing entries.
+    """The response to a VoteRequest. With Multi-Paxos, ``last_index`` and ``last_term`` are the end
+    of the voter's log, from which the winner may have to fetch entries.
     """
 
     term: int
@@ -301,10 +294,8 @@ class VoteResponse:
 
 @dataclass(frozen=True, slots=True)
 class LogRequest:
-    """A message with which a newly elected candidate fetches the log entries that it lacks from one
-    of its voters. Only Multi-Paxos uses it. ``term`` is the term of the election.
-
-    (``last_index``, ``last_term``) is the last position at which the two logs may match.
+    """Fetches the entries that a Multi-Paxos candidate, elected in ``term``, lacks from a voter.
+    (``last_index``, ``last_term``) is the last position at which the logs may match.
     """
 
     term: int
@@ -402,12 +393,8 @@ NO_ROUND = ReadRound()
 class HeartbeatRequest:
     """A heartbeat from the leader of ``term``.
 
-    ``echo`` is a copy of the timestamp ``sent_at`` from one of the follower's earlier heartbeat
-    responses. It proves to the follower that this heartbeat was sent after that time. The follower
-    uses this to compute an upper bound on how stale its data is.
-
-    ``log_time`` is the group's clock in milliseconds, which supplies the timestamps of log entries.
-    Release 0.1 sends 0.
+    ``echo`` is the ``sent_at`` of an earlier response. It proves that this heartbeat is newer,
+    which bounds the follower's staleness. Release 0.1 sends 0 as ``log_time``.
     """
 
     term: Final[int]
@@ -584,10 +571,9 @@ class SnapshotWanted:
 
 @dataclass(frozen=True, slots=True)
 class GroupCall:
-    """A message in which a node sends a command of its own, not a client's, to the node that leads
-    a Raft group. The command is encoded as a CommandBatch. See ``multigroup/group_requests.py``.
-
-    The message is addressed to a node, not to a replica, so its envelope has no replica ids.
+    """A node's own command, as a CommandBatch, for the leader of a group (see
+    ``multigroup/group_requests.py``). It is addressed to a node, so its envelope has no replica
+    ids.
     """
 
     number: int

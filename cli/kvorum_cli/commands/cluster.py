@@ -309,10 +309,8 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
 
 
 def _reclaim(oldest: dict[int, int]) -> None:
-    """Make all nodes free the disk space of compacted history, and print the results.
-
-    `oldest` maps each compacted Raft group to its oldest remaining revision. This mapping is only
-    copied to the JSON output; it does not affect what is freed.
+    """Reclaim disk space on all nodes, and print the results. `oldest` is only copied to the JSON
+    output.
     """
     sys.stdout.flush()
     results = call(lambda client: client.reclaim_space())

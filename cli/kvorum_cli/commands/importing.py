@@ -105,11 +105,8 @@ class Spool:
         self.count = 0
         self.size_bytes = 0
         self.extremes: dict[str, tuple[float, int, Entry]] = {}
-        """The input entries with the longest key, the largest value, and the longest and shortest
-        TTL.
-
-        Maps a name such as "key" to (size or TTL, input line number, entry). The shortest TTL is
-        stored as a negative number.
+        """The (size or TTL, line number, entry) of the longest key, the largest value, and the
+        longest and shortest TTL. The shortest TTL is negated.
         """
 
     def add(self, line: int, entry: Entry) -> None:

@@ -151,10 +151,8 @@ class JsonStream:
         self._position = position
 
     def _read_more(self) -> bool:
-        """Read the next chunk of the file into the buffer, and drop the text that is already
-        parsed. Return False if the end of the file was reached earlier.
-
-        The chunk is at least as large as the unparsed text in the buffer.
+        """Drop the parsed text, and read at least as much as remains in the buffer. Return False if
+        the file had already ended.
         """
         if self._is_at_end:
             return False

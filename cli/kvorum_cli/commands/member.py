@@ -41,10 +41,8 @@ from kvorum_cli.views.table import (
 T = TypeVar("T")
 
 EXPECTED_FIRST_LEVEL = 2
-"""The lowest feature level (cluster-wide protocol version) at which ``kvorum member remove`` can
-cancel a ``kvorum member replace`` whose new node has the old member's name.
-
-At lower levels, a request to remove that name would remove both the old member and the new node.
+"""The feature level from which ``member remove NAME`` only cancels a pending
+``member replace NAME``. Below it, the old member would be removed too.
 """
 
 POLL_SECONDS = 0.2
@@ -440,11 +438,7 @@ def remaining_to_drain(membership: Membership, name: str) -> str:
 async def await_change(
     client: AsyncClient, missing: Callable[[Membership], str], done: str
 ) -> None:
-    """Poll the cluster until a membership change is complete, then print the message `done`.
-
-    `missing` is a function that receives the current membership. It returns a description of the
-    remaining work, which is shown as progress, or "" when the change is complete.
-    """
+    """Poll the membership and show what is `missing` until that returns "", then print `done`."""
     line = ProgressLine()
     while what := missing(await client.membership()):
         reasons = await _reasons(client)

@@ -114,10 +114,8 @@ def up(
 
 
 def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
-    """Return the nodes that ``kvorum up`` must start: those that are not running.
-
-    Raise Stop if all nodes are already running. If only some are running, raise Stop unless
-    `detach` is true. `detach` is the ``--detach`` option, which starts nodes in the background.
+    """Return the nodes that are not running. Raise Stop if all are running, or if some are and
+    `detach` is false.
     """
     left_out = cluster.exclude_lost_nodes()
     if left_out:

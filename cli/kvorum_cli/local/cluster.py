@@ -293,13 +293,11 @@ class LocalCluster:
         return [node for node in self.manifest.nodes if node.name in processes]
 
     def processes(self) -> dict[str, set[int]]:
-        """Return a mapping from the name of each running node of the local cluster to its process
-        IDs. Also reap child processes that have exited.
+        """Return the process IDs of each running node, and reap exited children. A node that was
+        started twice briefly has two.
 
-        A node normally has one process. If it was started twice, it has two until one of them
-        exits. The processes are found by searching the command lines of this machine's processes.
-        Children of the current process are also found by their recorded PID, because the command
-        line of a new process may not be visible yet.
+        Nodes are found by their command lines. Children are also found by PID, because a new
+        process's command line may not be visible yet.
         """
         alive = {child.pid for child in self._children if child.poll() is None}
         lines = command_lines()
@@ -311,21 +309,16 @@ class LocalCluster:
         return {name: pids for name, pids in processes.items() if pids}
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
-        """Extend the local cluster's configuration to `nodes` nodes in total, and start the new
-        nodes.
-
-        `newcomers` lists the nodes to start; the caller can select them from `Manifest.grown`.
-        Nodes that are already running are skipped. Raise Stop on failure.
+        """Extend the cluster to `nodes` nodes, and start those `newcomers` (from `Manifest.grown`)
+        that are not running. Raise Stop on failure.
         """
         self.manifest = self.manifest.grown(nodes)
         running = {node.name for node in self.running()}
         self.start(node for node in newcomers if node.name not in running)
 
     def forget(self, node: LocalNode) -> None:
-        """Remove `node` from the node list in ``cluster.json``, and rename its data directory.
-
-        The caller must first remove the node from the cluster's membership. The node's name can
-        then be reused, unless the cluster was originally created with this node.
+        """Remove a former member from ``cluster.json``, and rename its data directory. Its name can
+        then be reused, unless it was an initial node.
         """
         self._move_aside(node, "removed")
         if not node.joined:

@@ -216,10 +216,8 @@ class _Backup:
         )
 
     async def _find(self, groups: Sequence[int]) -> dict[int, str]:
-        """Choose the node from which to copy each of the Raft `groups` for the backup. Return the
-        nodes' addresses by group. If a group has no leader yet, wait for its election.
-
-        Raises `Unavailable`, or `InvalidRequest` for an unknown source.
+        """Return the source address of each of `groups`, waiting for elections if necessary. Raise
+        `Unavailable`, or `InvalidRequest` for an unknown source.
         """
         deadline = boot_time() + self._step_seconds
         while True:
@@ -232,10 +230,8 @@ class _Backup:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _endpoints(self, groups: Sequence[int]) -> dict[int, str]:
-        """Return the address of the backup's source node for each of the Raft `groups`.
-
-        The source is the node that the user chose, if it has a replica of the group. Otherwise it
-        is the group's leader. Groups with neither are omitted.
+        """Return each group's source: the chosen node if it has a replica, or else the leader. Omit
+        groups with neither.
         """
         dispatcher = self._caller.dispatcher
         status = await cluster_status(
@@ -414,11 +410,8 @@ class _Backup:
 
 
 def _empty_replacement(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
-    """Return a backup record for an empty partition, to replace a partition whose data is lost.
-    `group` is the lost partition's number.
-
-    The lost partition's revision, Raft log index, term and clock are unknown. Each is set to the
-    highest value in `others`, the records of the partitions that were saved.
+    """Return the record of an empty partition in place of the lost `group`. Its unknown revision,
+    index, term and log time are the highest in `others`.
 
     >>> others = [BackupGroup(revision=7, index=1), BackupGroup(revision=3, index=9)]
     >>> beyond = _empty_replacement(2, others)

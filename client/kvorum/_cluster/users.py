@@ -378,10 +378,8 @@ def _grants(
     read: bool,
     write: bool,
 ) -> list[Grant]:
-    """Build a `Grant`, which is a role's permission to read or write keys. The arguments select one
-    key, a prefix or a key range.
-
-    Return it in a one-element list, or return an empty list if none of the arguments is set.
+    """Return the grant for the selected key, prefix or range in a list, or [] if none is
+    selected.
     """
     if key is not None and (start is not None or end is not None or prefix is not None):
         raise InvalidRequest("give a key or a range, not both")
@@ -399,11 +397,8 @@ def _grants(
 
 
 def _check_granted(change: ChangeRole, known: Accounts) -> None:
-    """Raise `InvalidRequest` if the request `change` revokes something that was not granted: either
-    a permission from a role, or a role from a user.
-
-    `known` holds the cluster's current users and roles. Without this check, a typo would look like
-    a successful revocation.
+    """Raise `InvalidRequest` if `change` revokes a permission or role that was not granted, so that
+    a typo does not look like a successful revocation.
     """
     roles = {role.name: role for role in known.roles}
     _check_known("role", change.name, list(roles))

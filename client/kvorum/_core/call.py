@@ -168,15 +168,11 @@ class QueryCall(Call):
 
 
 class CommandCall(Call):
-    """A write request, with the state that is needed to retry it.
+    """A write, with the state that is needed to retry it.
 
-    `encoded` is the serialized request; it is empty until the request is first sent. `sequence` is
-    the request's number in the client session, or 0 without a session.
-
-    If `repeatable` is true, the request may be resent after its connection breaks. A session makes
-    this safe: the Raft group recognizes the sequence number and returns the stored result.
-
-    If `urgent` is true, the client and the node give the request priority. Lease renewals use this.
+    `encoded` is empty until it is first sent, and `sequence` is 0 without a session. A `repeatable`
+    write may be resent after its connection breaks. An `urgent` one, such as a lease renewal, has
+    priority in the client and the node.
     """
 
     __slots__ = ("batch", "encoded", "repeatable", "sequence", "session", "uncertain", "urgent")
@@ -229,20 +225,16 @@ class CommandCall(Call):
         self.repeatable = True
 
     def encode_alone(self, *, repeatable: bool) -> None:
-        """Serialize this write without a session id, so the cluster cannot detect duplicates of it.
-
-        `repeatable` is stored in `self.repeatable`. If it is True, the client may resend the write
-        even if an earlier attempt may have been applied.
+        """Serialize this write without a session. If `repeatable`, it may be resent even if an
+        earlier attempt may have been applied.
         """
         assert self.sequence == 0, "the call belongs to a session"
         self.encoded = self.batch.SerializeToString()
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Detach this write from its client session, so that it can be resent in a new session.
-
-        This clears the session and the sequence number, by which the cluster detects duplicate
-        writes. Call this only if the write cannot have reached the Raft log.
+        """Clear the session and sequence number, for a retry in a new session. Call this only if
+        the write cannot have reached the log.
         """
         assert not self.maybe_applied, "a call that may be applied keeps its session"
         self.session = None
@@ -250,11 +242,8 @@ class CommandCall(Call):
         self.encoded = b""
 
     def start_over(self, _: wire.Error) -> None:
-        """Discard the sequence number of this rejected write, so that its retry gets a new one.
-
-        The cluster would treat a retry with the old number as a duplicate, and return the same
-        rejection again. For the same reason, responses to attempts that are still in flight are
-        ignored.
+        """Discard the sequence number of this rejected write, and ignore its attempts in flight. A
+        retry with the old number would get the stored rejection.
         """
         if self.session is None:
             return
@@ -300,14 +289,11 @@ def opened_session(opening: CommandCall, principal: int) -> ClientSession:
 
 
 def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> KvorumError:
-    """Return the exception to raise for the request `call`, which has timed out.
+    """Return the exception for `call`, which has timed out.
 
-    For a write that may have been applied, return `UnknownOutcome`. Otherwise, if a node rejected
-    the request, return that node's error. Otherwise return `DeadlineExceeded` if the request is in
-    flight or `reachable` is true, and `Unavailable` if not.
-
-    `reachable` is whether any endpoint is known to serve the request's Raft group. `circumstances`
-    describes the state of the endpoints, for the error message.
+    In order of precedence: `UnknownOutcome` for a write that may have been applied, a node's
+    rejection, `DeadlineExceeded` if the call is in flight or its group is `reachable`, and
+    `Unavailable`. `circumstances` describes the endpoints in the message.
     """
     name, seconds = call.request, f"{call.timeout:g} s"
     if isinstance(call, CommandCall) and call.maybe_applied:

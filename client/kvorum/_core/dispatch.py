@@ -131,11 +131,8 @@ class Dispatcher:
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
-        """Return the connections to nodes that are needed for pending requests and are not open
-        yet. This class does no I/O, so the caller must open them.
-
-        The caller must call `opened` for each connection that succeeds, and `broken` for each that
-        fails.
+        """Return the connections that the caller must open, and then report with `opened` or
+        `broken`.
         """
         links, self._to_open = self._to_open, []
         return links
@@ -414,10 +411,8 @@ class Dispatcher:
         yield from packer.rest()
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield connections on which to send the requests that are queued in `route`.
-
-        After each yield, the caller must remove some requests from the queue and send them on that
-        connection. The iteration ends when the queue is empty or no connection is usable.
+        """Yield connections for the requests in `route` until it is empty or none is usable. After
+        each, the caller must send some of the requests.
         """
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):
@@ -451,11 +446,8 @@ class Dispatcher:
         self._to_open.append(link)
 
     def _prepare(self, call: CommandCall, now: float) -> bool:
-        """Serialize the write request `call`, and return True. Return False if the write must first
-        wait for its client session to open or to accept more writes.
-
-        A client session numbers the writes, so that the cluster can detect retries. If the client
-        uses sessions, the write gets the session's next sequence number.
+        """Serialize `call`, with the next sequence number if sessions are used. Return False if it
+        must wait for its session to open or to accept more writes.
         """
         if not self.has_sessions:
             call.encode_alone(repeatable=False)
@@ -473,11 +465,8 @@ class Dispatcher:
     # --- Sessions ---
 
     def _open_session(self, route: Route, waiting: CommandCall) -> None:
-        """Queue a request that opens a client session with the Raft group `route.group`, unless
-        such a request is already pending.
-
-        `waiting` is the write that needs the session. The deadline of `waiting` also applies to
-        opening the session.
+        """Queue the opening of a session, unless one is pending, with the deadline of the write
+        `waiting`.
         """
         # The group uses the session to detect retried writes and apply them only once, so this
         # request goes to the front of the write queue.
@@ -569,11 +558,10 @@ class Dispatcher:
         return True
 
     def _rejected_by_node(self, call: Request, link: Link, error: wire.Error) -> bool:
-        """Handle a node's `error` that it cannot serve the Raft group of the request `call`. Return
-        whether to resend the request.
+        """Handle a node's `error` that it cannot serve the group, and return whether to resend
+        `call`.
 
-        A write that may have been applied is resent only if the cluster can detect the duplicate or
-        a duplicate is harmless. Otherwise the write fails.
+        A write that may have been applied fails, unless a duplicate is detectable or harmless.
         """
         if call.promise.done():
             return False

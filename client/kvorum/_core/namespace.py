@@ -86,10 +86,8 @@ class Namespace:
         return key if key.startswith(RESERVED) else key[self._length :]
 
     def _contains(self, key: bytes) -> bool:
-        """Return whether `key`, as stored in the cluster, belongs to this namespace.
-
-        Locks, queues and similar objects use internal keys that contain the object's name. Such a
-        key belongs to the namespace if that name starts with the namespace prefix.
+        """Return whether the stored `key`, or the name in a recipe's key, has the namespace's
+        prefix.
         """
         if key.startswith(RESERVED):
             key = b"".join(key.split(b"\x00", 3)[2:3]).removeprefix(b"{")

@@ -179,11 +179,8 @@ def _membership(result: wire.Result) -> Membership:
 def _group_members(
     placement: wire.Placement, report: wire.GroupReport | None, names: dict[int, str], eligible: int
 ) -> GroupMembers:
-    """Return the voters and learners that the cluster has assigned to a Raft group. The result also
-    shows whether the group's current Raft configuration matches that assignment.
-
-    `placement` is the assignment, and `report` is the current configuration, if known. `names` maps
-    member IDs to node names. `eligible` is the number of members that may hold partitions.
+    """Return a group's target members from `placement`, and whether `report`, its current
+    configuration, matches. `eligible` is the number of members that may hold partitions.
     """
     voters = {seat.identity for seat in placement.seats if seat.voter}
     learners = {seat.identity for seat in placement.seats if not seat.voter}

@@ -176,21 +176,13 @@ class Route:
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
-        """Store `log_time`, a timestamp in milliseconds from the Raft leader, so that the client
-        can estimate the leader's clock later.
-
-        `link` is the connection on which the timestamp arrived. Timestamps from any node other than
-        the presumed leader are ignored.
-        """
+        """Store `log_time` for `log_time_at`, if `link` leads to the presumed leader."""
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now
 
     def log_time_at(self, now: float) -> int | None:
-        """Estimate the Raft leader's clock, in milliseconds, at the local time `now`.
-
-        Return None if the leader has not reported its clock recently. A report from a previous
-        leader cannot be used, because a new leader restarts the clock from the timestamp of the
-        last log entry.
+        """Estimate the leader's log time at `now`, or return None without a recent report. A
+        previous leader's report is useless, because a new leader resumes from the last entry.
         """
         elapsed = now - self.log_time_received_at
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None

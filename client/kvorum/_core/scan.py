@@ -25,11 +25,8 @@ ReadPage = Callable[[int, Query], Awaitable[ScanResult]]
 
 
 class Paged(AsyncIterator[T]):
-    """An async iterator over items that are fetched in pages.
-
-    The constructor takes `pages`, an async iterator that yields one page of items at a time.
-    Iterating over a page must not use the event loop, because the blocking client iterates in
-    another thread.
+    """An async iterator over the items of `pages`. Iterating over a page must not use the event
+    loop, because the blocking client does so in another thread.
     """
 
     def __init__(self, pages: AsyncIterator[Iterable[T]]) -> None:
@@ -61,11 +58,8 @@ def items(
     *,
     first_pages: Sequence[ScanResult] = (),
 ) -> Paged[Item]:
-    """Iterate over the items of the range query `query` from all Raft groups in `groups`, merged in
-    the query's order. Stop after `limit` items; 0 means no limit.
-
-    A caller that has already read the first page of results from each Raft group can pass those
-    pages in `first_pages`.
+    """Iterate over up to `limit` items (0 for all) of `query` from `groups`, merged in order.
+    `first_pages` are pages that the caller has already read.
     """
     return Paged(pages(read_page, groups, query, limit, first_pages))
 
@@ -118,11 +112,8 @@ async def _pages_of_group(
 async def _merge(
     streams: Sequence[AsyncIterator[list[Item]]], *, reverse: bool
 ) -> AsyncIterator[list[Item]]:
-    """Merge the results of a range scan from several partitions, and yield pages in key order.
-
-    Each of `streams` yields the sorted pages of one partition. An item is yielded only when every
-    unfinished stream has been read at least up to its key. Until then, an unread page could contain
-    an earlier key.
+    """Merge the sorted pages of `streams`. An item is yielded only when every unfinished stream has
+    been read up to its key.
     """
     unread: dict[AsyncIterator[list[Item]], list[Item]] = {stream: [] for stream in streams}
     while True:

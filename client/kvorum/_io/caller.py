@@ -1,8 +1,7 @@
 """Send requests to the cluster and wait for the responses. The client's methods build on this.
 
-A task can be cancelled while it waits for a response. The client then stops retrying that request.
-If the request was a write, the cluster may have stored its result in order to detect retries. A
-later write of the client tells the cluster to discard that stored result.
+Cancelling a task stops the retries of its request. A later write lets the cluster discard the
+result that it may have stored for a cancelled one.
 """
 
 import asyncio
@@ -36,10 +35,8 @@ equals the default limit of a node on requests in flight, `pending_commands_max`
 
 BACK_OFF_SECONDS = 0.002
 BACK_OFF_DOUBLINGS_MAX = 8
-"""How many times the delay before retrying a conflicting update can double.
-
-The delay starts very short, so that an occasional conflict costs little time. It grows to at most
-half a second, which spreads out the retries of many clients that update the same key.
+"""How often the delay after a conflict can double. It starts short, so that an occasional conflict
+is cheap, and reaches half a second, which spreads out many clients.
 """
 
 K = TypeVar("K")
@@ -123,11 +120,8 @@ class Caller:
         timeout: Duration | None,
         staleness_ms_max: int | None = None,
     ) -> dict[int, int]:
-        """Return the current revision of each Raft group in `groups`.
-
-        The revisions include every acknowledged write to the range from `key` to `range_end`. That
-        includes a committed transaction that a group has not applied yet: this method reads the
-        range, and the read waits until the transaction releases its locks.
+        """Return the current revision of each of `groups`, including every acknowledged write to
+        the range. The range is read, so that committed transactions are applied first.
 
         With `staleness_ms_max`, any replica within that bound may respond instead.
         """
@@ -231,13 +225,11 @@ class Caller:
     def send_and_forget(
         self, route: Route, command: Submission, decoder: Decoder[T]
     ) -> "asyncio.Future[T] | None":
-        """Send an idempotent command in the background, and return the future of its result.
+        """Send an idempotent command that outlives the calling task, and return its future, or None
+        if the client is closed or overloaded. Closing the client waits briefly for it.
 
-        Return None if the client is closed or has too many pending requests.
-
-        The command continues after the calling task has ended. Closing the client waits briefly for
-        the command. Errors are ignored, so use this only for cleanup that the cluster would
-        eventually do itself.
+        Errors are ignored, so use this only for cleanup that the cluster would eventually do
+        itself.
         """
         batch = CommandBatch(submissions=[command])
         try:
@@ -285,14 +277,11 @@ class Caller:
     async def finish_all(
         self, calls: Sequence[Pending[T]], *, has_written: bool = False
     ) -> list[T]:
-        """Wait for all requests in `calls`, and return their results in order.
+        """Wait for all `calls`, and return their results in order, or raise the first
+        `UnknownOutcome` or else the first error.
 
-        If any request fails, wait for the others. Then raise the first `UnknownOutcome`, or the
-        first error if there is no `UnknownOutcome`.
-
-        If the requests are writes and at least one succeeded, `Unavailable` and `DeadlineExceeded`
-        are converted to `UnknownOutcome`. Pass `has_written=True` to count an earlier write of the
-        same operation as such a success.
+        If a write succeeded, here or earlier (`has_written`), `Unavailable` and `DeadlineExceeded`
+        become `UnknownOutcome`.
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
@@ -310,11 +299,8 @@ class Caller:
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Send one request per element of `subjects`, and return the results in the same order.
-
-        `start(element)` sends the request. Requests are sent in batches of at most
-        `STEP_CALLS_MAX`. If a batch fails, raise its error as `finish_all` does, and send no
-        further batches.
+        """Call `start` for each of `subjects`, in batches of `STEP_CALLS_MAX`, and return the
+        results in order. A failed batch raises as in `finish_all`, and is the last.
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):

@@ -35,10 +35,8 @@ from kvorum_proto.clock import boot_time
 T = TypeVar("T")
 
 WAIT_SECONDS = 0.5
-"""The interval at which a thread wakes up while it waits for a result of the blocking client.
-
-Waking up lets Python run pending signal handlers. This is needed because a signal does not
-interrupt a wait on Windows, nor on any system if the signal arrives just before the wait.
+"""How often a waiting thread wakes up to run signal handlers. A signal does not interrupt a wait on
+Windows, nor anywhere if it arrives just before the wait.
 """
 WAKES_MAX = 4096
 
@@ -46,13 +44,10 @@ Work = Callable[[], Coroutine[Any, Any, T]]
 
 
 class LoopCall(Generic[T]):
-    """One call of a method of the blocking client.
+    """One call of the blocking client. `work` and all modifying methods run in the loop's thread.
 
-    The coroutine function `work` runs in the event loop's thread, while the application's thread
-    waits for the result. If the application's thread is interrupted before it gets the result,
-    `undo` releases whatever `work` acquired. `undo` is skipped if `work` returned False.
-
-    Methods that modify this object run in the event loop's thread.
+    If the caller is interrupted before it gets the result, `undo` releases what `work` acquired,
+    unless `work` returned False.
     """
 
     def __init__(self, loop: "LoopThread", work: Work[T], undo: Work[object] | None = None) -> None:
@@ -94,10 +89,7 @@ class LoopCall(Generic[T]):
         return task
 
     def abandon(self) -> None:
-        """Stop this call, because the calling thread no longer waits for it. Idempotent. Cancel its
-        coroutine if that is still running. Otherwise run the call's undo function, if it has one,
-        which for example releases a lock that the call has acquired.
-        """
+        """Cancel `work`, or run `undo` if it has finished. Idempotent."""
         if self._is_abandoned:
             return
         self._is_abandoned = True
@@ -191,11 +183,9 @@ def current_owner() -> threading.Thread | asyncio.Task[Any]:
 
 
 def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """Wrap the callback `function` so that it runs in the application thread that called the
-    blocking `Client`.
+    """Wrap `function` to run in the thread that called the blocking `Client`.
 
-    The wrapper is a coroutine function, even if `function` is not. Every SDK method that accepts a
-    callback must therefore support async callbacks.
+    The wrapper is a coroutine function, so every SDK method with a callback must accept async ones.
     """
 
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -235,10 +225,8 @@ class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `
 
 
 class LoopThread:
-    """A background thread with the event loop that runs a blocking client's coroutines.
-
-    Any number of application threads can submit calls. `close` is a coroutine function that closes
-    the asyncio client; it runs in this event loop at shutdown.
+    """The thread and event loop of a blocking client, shared by any number of threads. The
+    coroutine function `close` runs in the loop at shutdown.
     """
 
     def __init__(self, connections: Connections, close: Callable[[], Awaitable[None]]) -> None:
@@ -305,11 +293,10 @@ class LoopThread:
             self._thread.join()
 
     def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
-        """Run the coroutine function `work` in the event loop's thread, and return its result.
+        """Run `work` in the loop's thread, and return its result.
 
-        On an interrupt such as Ctrl-C, cancel `work`, or run `undo` if `work` has already finished.
-        Then wait for the cancellation or `undo` to complete, so that nothing continues in the
-        background. A second interrupt ends that wait.
+        On an interrupt, cancel `work`, or run `undo` if it has finished, and wait until that
+        completes. A second interrupt ends the wait.
         """
         self._check()
         call = self.call(work, undo)
@@ -329,11 +316,8 @@ class LoopThread:
             raise
 
     def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
-        """Return a handle with which a thread can start, wait for or abandon the coroutine function
-        `work` in this event loop.
-
-        `undo` runs if `work` succeeds but the handle is abandoned, for example after Ctrl-C. A
-        typical `undo` releases a lock that `work` has acquired.
+        """Return a handle to start, wait for or abandon `work`. `undo` runs if `work` succeeds but
+        the handle is abandoned.
         """
         return LoopCall(self, work, undo)
 

@@ -220,13 +220,8 @@ class _Level:
     async def pages(
         self, query: Query, last: bytes, limit: int
     ) -> AsyncIterator[Iterable[LevelEntry]]:
-        """List the keys in the range of `query` like a directory, and yield the listing page by
-        page.
-
-        Each entry is a key or a "subdirectory". For example, with the prefix "a/" and the delimiter
-        "/", the keys "a/b/1" and "a/b/2" become the single entry "a/b/".
-
-        Start after the key `last`. Stop after `limit` entries, unless `limit` is 0.
+        """Yield pages of the keys and common prefixes after `last`, up to `limit` entries (0 for
+        all).
         """
         table = await self._caller.table("list_level", self._timeout)
         groups = table.groups_of_range(query.range.key, query.range.range_end)
@@ -253,10 +248,8 @@ class _Level:
         return key[: index + len(self._delimiter)] if index >= 0 else b""
 
     async def _read_page(self, group: int, query: Query) -> ScanResult:
-        """Read one page of a directory-style listing from the partition `group`. Collapse the keys
-        in each "subdirectory" into one item whose key is their common prefix.
-
-        If the page ends inside a subdirectory, the returned `next_key` skips the rest of it.
+        """Read one page from `group`, with one item per common prefix. If the page ends within a
+        prefix, `next_key` skips the rest of it.
         """
         size = query.range.limit = self._page_sizes.get(group, PAGE_ITEMS_MIN)
         route = self._caller.dispatcher.route(group, any_replica=bool(query.consistency))

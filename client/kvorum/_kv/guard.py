@@ -21,11 +21,8 @@ from kvorum._io.loop_thread import is_for_thread
 
 
 class Loss(asyncio.Event):
-    """An event that is set when a lock or lease is lost.
-
-    `is_set` reports an expired lease even before a timer has set the event, for example while the
-    event loop is blocked or just after the process was paused. `is_set` may be called from any
-    thread.
+    """An event that is set when a lock or lease is lost. The thread-safe `is_set` reports an expiry
+    even before the timer has fired, for example while the event loop is blocked.
     """
 
     def __init__(self) -> None:
@@ -44,10 +41,8 @@ class Loss(asyncio.Event):
 
 
 class LossGuard:
-    """Makes an `async with` block raise an exception if the lock or lease that it holds is lost.
-
-    `error` is the class of that exception. If `cancel` is true, the task that runs the block is
-    also cancelled. Blocks may nest.
+    """Makes an `async with` block raise `error` if its lock or lease is lost, and with `cancel`
+    also cancels its task. Blocks may nest.
     """
 
     def __init__(self, error: type[KvorumError], name: str, *, cancel: bool) -> None:
@@ -98,11 +93,8 @@ class LossGuard:
             self._has_cancelled = self._task.cancel()
 
     def exit(self, error: BaseException | None) -> KvorumError | None:
-        """Record the exit from an `async with` block that held a lock or lease. If the lock or
-        lease was lost, return the exception that the block should raise; otherwise return None.
-
-        `error` is the exception that the block itself raised, or None. If it is unrelated to the
-        loss, return None so that it propagates.
+        """Return the exception that the exiting block should raise for a loss, or None if there was
+        none or the block's own `error` is unrelated to it.
         """
         task = self._task
         self._depth -= 1

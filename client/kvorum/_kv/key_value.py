@@ -874,11 +874,8 @@ async def exchange(
     *,
     reports_lease: bool = False,
 ) -> tuple[int, bool]:
-    """Apply the write request `put` only if `condition` is true (compare-and-set).
-
-    Return `(revision, had_lease)`, where `revision` is the revision of the write. `had_lease` is
-    True if `reports_lease` is set and the key had a lease before the write. If the condition is
-    false, raise `Conflict` with the key's current item.
+    """Apply `put` if `condition` holds, or raise `Conflict` with the current item. Return the
+    revision and, if `reports_lease`, whether the key had a lease.
     """
     batch, key = CommandBatch(), put.key
     message = batch.submissions.add().txn

@@ -137,11 +137,8 @@ class Lease:
         return list(parts.values())
 
     async def _grant_in(self, group: int) -> int:
-        """Make sure that the Raft group `group` has a copy of this lease, and return the lease id.
-        Each group needs its own copy before its keys can be attached to the lease.
-
-        Raise `LeaseLost` if the lease is lost. Raise `InvalidRequest` if called outside the lease's
-        `async with` block.
+        """Grant this lease in `group` if necessary, and return its id. Raise `LeaseLost` if it is
+        lost, or `InvalidRequest` outside its `async with` block.
         """
         if group not in self._parts:
             async with self._granting:
@@ -224,11 +221,7 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Create the server-side lease for the `Lease` object `lease` in the partition `group`, unless
-    it already exists there. Keys in that partition can then be attached to the lease.
-
-    Do nothing if `lease` is None or an integer id.
-    """
+    """Grant `lease` in `group` if it is a `Lease` that does not exist there yet."""
     original = asynchronous(lease)
     # An integer id refers to a lease that the application has already granted.
     if isinstance(original, Lease):

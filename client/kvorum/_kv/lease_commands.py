@@ -314,13 +314,8 @@ class _Broadcast:
         return all(isinstance(error, LeaseNotFound) for error in errors)
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
-        """Return whether the lease with the id `lease` must exist in every partition.
-
-        This is true for a lease from `grant_lease`. Other leases, such as that of a lock, exist
-        only in the partitions that use them.
-
-        `groups` contains the ids of partitions that have the lease. If the lease id does not show
-        the kind of lease, this method reads the lease from one of those partitions.
+        """Return whether `lease` is from `grant_lease`, and so must exist in every partition. If
+        its id does not show that, read it from one of `groups`.
         """
         if lease >= MANAGED_LEASE_MIN:
             return False  # the lease of a `Lease` object or a lock exists only where it is used

@@ -30,20 +30,16 @@ SHOWN_LEASE_BITS = 53
 JSON, and JavaScript and jq round larger integers.
 """
 MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
-"""The lowest id of a lease that the client renews automatically, such as the lease of a lock.
-
-A lease from `grant_lease` exists in every partition, but these leases exist only in the partitions
-that use them. `keep_alive` therefore does not fail if only some partitions have such a lease.
+"""The lowest id of a lease that the client renews automatically. Such a lease exists only in the
+partitions that use it, so `keep_alive` does not fail if others lack it.
 """
 
 
 async def wait_for_key_deletion(
     caller: Caller, lease: int, groups: Iterable[int], seconds: float
 ) -> None:
-    """Wait up to `seconds` until the Raft groups `groups` have deleted the keys of a revoked lease.
-
-    A revocation skips keys that a transaction or a backup has locked, and keys beyond the limit of
-    one command. The leader deletes them later.
+    """Wait up to `seconds` until `groups` have deleted the keys that a revocation skipped: locked
+    keys, and those beyond the limit of one command.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
@@ -89,11 +85,10 @@ class LeaseKeeper:
     def keep(
         self, group: int, lease: int, *, ttl: float, since: float, ended: Callable[[str], None]
     ) -> KeptAliveLease:
-        """Start renewing the lease with the id `lease` in `group`, and return its renewal state.
-        `since` is the time, from `self.now()`, at which the request to grant the lease was sent.
+        """Start renewing `lease`, whose grant was sent at `since`.
 
-        If the lease is lost, `ended` is called with a message that explains why. If renewals fail,
-        that call happens before the lease can expire in the cluster.
+        If it is lost, `ended` is called with the reason; after failed renewals, before the lease
+        can expire in the cluster.
         """
 
         def report(reason: str) -> None:
@@ -121,11 +116,8 @@ class LeaseKeeper:
     def drop(
         self, kept_leases: Iterable[KeptAliveLease]
     ) -> "dict[asyncio.Future[LeaseRevokeResult], int]":
-        """Stop renewing the leases in `kept_leases`, and send requests to revoke them. Do not wait
-        for the responses.
-
-        Return a dict that maps the future of each request to the Raft group that the request was
-        sent to.
+        """Stop renewing `kept_leases` and send their revocations. Return the group of each
+        future.
         """
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
         return {
@@ -139,12 +131,8 @@ class LeaseKeeper:
         self._renewals.drop(kept_lease)
 
     async def give_up(self, *kept_leases: KeptAliveLease) -> list[int]:
-        """Stop renewing the leases in `kept_leases`, and revoke each one in its Raft group.
-
-        Wait until the revocation requests finish or the leases have expired. Cancelling the wait
-        does not cancel the revocations.
-
-        Return the numbers of the groups that are still deleting the keys of a revoked lease.
+        """Revoke the leases, and wait until that finishes or they have expired. Cancelling the wait
+        does not cancel the revocations. Return the groups that are still deleting keys.
         """
         seconds = max(map(self.remaining, kept_leases), default=0.0)
         if not (revoking := self.drop(kept_leases)):

@@ -94,9 +94,8 @@ class Watch:
         self._start_revisions: dict[int, int] = {}
         """Maps each Raft group to the revision at which this watch started in that group."""
         self.checks_silence = False
-        """Whether this watch, while it receives no events, checks that its node keeps up with the
-        leader. If the node lags, the watch moves to another node. Locks and queues enable this, so
-        that a waiting client is woken promptly.
+        """Whether an idle watch moves to another node if its node lags behind the leader. Locks and
+        queues enable this, so that a waiting client is woken promptly.
         """
         self._staleness_ms_max: int | None = None
         """If set, any replica within this bound may supply the start revision and its items."""
@@ -247,11 +246,8 @@ class Watch:
         return event
 
     async def _take_within(self, timeout: Duration | None, count: int) -> bool:
-        """Wait at most `timeout` seconds for this watch to have events, and return whether it has
-        any. Raise `ClientClosed` if the watch is closed.
-
-        This call moves up to `count` events into a buffer. The caller then gets them from that
-        buffer with `_read`.
+        """Wait up to `timeout` seconds to fetch up to `count` events for `_read`, and return
+        whether there are any. Raise `ClientClosed` if the watch is closed.
         """
         try:
             async with asyncio.timeout(None if timeout is None else as_seconds(timeout)):
@@ -264,21 +260,15 @@ class Watch:
         return True
 
     def _read(self) -> Event | None:
-        """Remove and return the next event from this watch's buffer of fetched events, or return
-        None if that buffer is empty. Does not block. Thread-safe.
-
-        After a None result, the caller awaits the `_take` method, which refills the buffer with
-        events received from the server.
+        """Return the next fetched event, or None if `_take` must fetch more. Thread-safe; does not
+        block.
         """
         self._connections.check_process()
         return None if self._reader is None else self._reader.read()
 
     async def _take(self, count: int) -> bool:
-        """Wait until this watch has events, and return True. Return False if the watch is closed,
-        and raise its error if it has failed.
-
-        This call moves up to `count` events into a buffer. The caller then gets them from that
-        buffer with `_read`.
+        """Wait to fetch up to `count` events for `_read`. Return False if the watch is closed, and
+        raise its error if it has failed.
         """
         reader, pump = await self._begin()
         watches = self._connections.watches
@@ -306,11 +296,8 @@ class Watch:
                 reader.wanted = None
 
     async def _wait_or_check(self, wanted: "asyncio.Future[None]") -> bool:
-        """Wait briefly for the next watch event. If none arrives, check whether the nodes that
-        serve this watch lag behind their leaders.
-
-        `wanted` is a future that completes when the watch has something to deliver. Return whether
-        it is done.
+        """Wait briefly for `wanted`, and return whether it is done. If it is not, check whether the
+        serving nodes lag behind their leaders.
         """
         pause = SILENCE_SECONDS * (0.5 + self._caller.environment.randomness.random())
         if not (await asyncio.wait((wanted,), timeout=pause))[0]:

@@ -73,10 +73,8 @@ class Lock:
         self._queued = 0
         """The number of tasks that wait for `_local_lock`."""
         self._entered: list[Hold] = []
-        """The unreleased acquisitions of the lock through this object, oldest first.
-
-        Re-entering the lock appends the same record again. The list has different records only if
-        the lock was lost and then acquired again before the old holder released it.
+        """The unreleased acquisitions, oldest first. Re-entering repeats a record; records differ
+        only if a lost lock was acquired again before its release.
         """
         self._guarded: Hold | None = None
         """The most recent acquisition of this lock. The `lost` event is set only if the lease of
@@ -184,10 +182,10 @@ class Lock:
         return self._try_reenter() or await self._take(None)
 
     def _try_reenter(self) -> bool:
-        """Re-enter this lock if it is reentrant and the current task or thread already holds it.
+        """Re-enter a reentrant lock that this task or thread holds, and return whether it did.
 
-        Return whether the lock was re-entered. Raise `LockLost` if the task or thread has lost the
-        lock but not released it yet. A new acquisition would then wait forever for that release.
+        Raise `LockLost` if it is lost but not released, because a new acquisition would wait
+        forever.
         """
         self._client.caller.connections.check_process()
         hold = self._client.holds.get((self._queue.prefix, current_owner()))
@@ -295,11 +293,8 @@ class Lock:
         return self._entered[-1].contender
 
     def _own(self) -> Hold:
-        """Return the record of the current task's or thread's acquisition of this lock.
-
-        If there is no such record, return the most recent acquisition through this `Lock` object.
-        This lets one task release a lock that another task acquired. Raise `InvalidRequest` if the
-        lock is not held.
+        """Return this task's or thread's acquisition, or else the latest one, so that another task
+        can release the lock. Raise `InvalidRequest` if it is not held.
         """
         self._taken()
         owner = current_owner()

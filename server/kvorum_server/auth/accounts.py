@@ -36,11 +36,8 @@ KEY_ROTATION_LEVEL = 5
 TOKEN_RENEWAL_LEVEL = 6
 """The first feature level at which tokens can be renewed."""
 MONOTONIC_VERSIONS_LEVEL = 5
-"""The feature level (the cluster's data format version) from which a password change always
-increases the user's password version.
-
-Login tokens contain the password version to identify the password for which they were issued. At
-lower levels, a cluster restored from a backup could reuse an earlier version.
+"""The feature level from which a password change always increases the version that tokens contain.
+Below it, a restored cluster could reuse a version.
 """
 
 CAPABILITIES = ("members", "backup", "users", "status")

@@ -171,11 +171,7 @@ class Auditor:
 
 
 def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
-    """Return whether a key or range overlaps one of `prefixes`.
-
-    For the internal keys of a lock, queue or similar object, compare the object's name with
-    `prefixes`. For example, the keys of a lock named ``jobs/nightly`` match the prefix ``jobs/``.
-    """
+    """Return whether a key or range, or the name in a recipe's key, overlaps one of `prefixes`."""
     if key < FIRST_KEY and not key.startswith(prefixes) and (end or _recipe_of(key, end)):
         key, end = subject_of(key, end)
     return key.startswith(prefixes) or any(

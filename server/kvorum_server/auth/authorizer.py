@@ -71,10 +71,8 @@ class Authorizer:
         return True
 
     def user_to_log(self, submission: Submission) -> int:
-        """Return the user id to store with the command `submission` in the Raft log.
-
-        This is normally the id of the user who sent the command. It is 0 (no user) for a lease
-        revocation by a user who may revoke any lease.
+        """Return the user id to log with `submission`: the sender's, or 0 for a revocation by a
+        user that may revoke any lease.
         """
         # Only its owner can revoke a lease. A user that can write all keys may revoke any lease, so
         # the command is logged without a user.
@@ -87,11 +85,8 @@ class Authorizer:
         submission.author = self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Add the user's quota to a command that may create a session or a lease, so that the quota
-        is enforced when the command is applied. The quota is the maximum number of sessions or
-        leases.
-
-        Remove any quota that the client supplied. Return whether the command was changed.
+        """Replace any quota in `submission` with the user's limit on sessions or leases, which
+        apply enforces. Return whether the command was changed.
         """
         config, is_administrator = self._config, self._permissions.is_administrator
         had_limits = submission.HasField("limits")
@@ -107,11 +102,8 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove the placeholder session id from a read-only user's command. Return whether an id
-        was removed.
-
-        A read-only user gets a placeholder id instead of a real session. A command with that id
-        would fail, because no such session exists.
+        """Remove a read-only user's placeholder session id, which would fail the command. Return
+        whether there was one.
         """
         # Sessions deduplicate retried commands, but a read-only user's commands are safe to repeat.
         # If the user has gained write permission in the meantime, keep the placeholder. The command
@@ -122,11 +114,8 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """Answer a read-only user's request to open a session, without creating a session. Return
-        the encoded reply, which has a placeholder session id. Return None for any other request.
-
-        A read-only user does not need a real session, because sessions only deduplicate retried
-        writes.
+        """Return the encoded reply with a placeholder id if a read-only user opens a session, which
+        only writes need. Return None for any other request.
         """
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None

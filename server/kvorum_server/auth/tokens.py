@@ -25,11 +25,8 @@ _FIXED, _RENEWABLE = 1, 2
 _SIGNATURE_BYTES = 32
 
 RESCUE_NUMBER = 0
-"""The numeric id of the built-in rescue user, with which an operator regains access after losing
-the administrator's credentials.
-
-This user has all permissions and is not in the user table. Creating a token for it requires access
-to a node's disk, which gives full access to the cluster anyway.
+"""The id of the built-in rescue user, which has all permissions and is not in the user table. Its
+token requires access to a node's disk, which gives full access anyway.
 """
 
 

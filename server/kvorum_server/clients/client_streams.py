@@ -125,11 +125,7 @@ class ClientStreams:
         return before != self._checked_version
 
     def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
-        """Schedule a callback for the time at which a stream's login token expires.
-
-        `number` is the stream's id, and `check` is the callback. `log_time` is the expiry time in
-        milliseconds on the cluster's clock (the timestamps in Raft log entries).
-        """
+        """Schedule `check` for the `log_time` at which the token of the stream `number` expires."""
         self._expiries[number] = log_time, check
         self._next_expiry = min(self._next_expiry, log_time)
 
@@ -144,11 +140,8 @@ class ClientStreams:
         self._next_expiry = min((end for end, _ in self._expiries.values()), default=NEVER)
 
     def greet(self, number: int, identity: Identity | None) -> None:
-        """Count a new client stream against the connection limits of this node and of its user.
-        Raise TooManyStreams if either limit has been reached.
-
-        `number` identifies the stream, and `identity` is its user. Call this once the client's
-        handshake message has arrived.
+        """Count a stream whose hello has arrived against the node's and the user's limits, or raise
+        TooManyStreams.
         """
         limit = self.config.client_connections_max
         permissions = self.access.known_permissions(identity)

@@ -36,12 +36,7 @@ RESULT_OVERHEAD_BYTES = 16
 
 
 class RequestStream(ClientStream[Reply]):
-    """The server side of one client's request stream. It decodes the client's reads and writes,
-    submits them to this node, and queues the replies.
-
-    It serves two RPC methods: ``KV.Session``, a long-lived stream, and ``KV.Execute``, a single
-    exchange.
-    """
+    """The server side of one ``KV.Session`` stream or ``KV.Execute`` call."""
 
     __slots__ = ("_is_half_closed", "_sessions", "is_cut_off", "requests")
 
@@ -101,13 +96,11 @@ class RequestStream(ClientStream[Reply]):
             self.close()
 
     def frames(self) -> list[bytes]:
-        """Remove the replies that are queued for this client, and return them as serialized stream
-        messages (frames). A frame has at most about FRAME_BYTES_MAX bytes, unless a single result
-        is larger.
+        """Remove the queued replies and return them as frames of about FRAME_BYTES_MAX, unless one
+        result is larger.
 
-        A ``ServerHello`` frame, which lists the cluster's members and leaders, precedes the replies
-        on the first call and whenever that list has changed. Without these updates, a long-lived
-        client would know no valid address after all nodes have been replaced.
+        A ``ServerHello`` comes first, initially and whenever the members or leaders have changed.
+        Otherwise a client would know no valid address after all nodes have been replaced.
         """
         fits = self.waiting_bytes < FRAME_BYTES_MAX
         replies = self.take()
@@ -230,11 +223,8 @@ class RequestStreams:
             stream.revalidate()
 
     def refresh_overload(self, *, engine_is_behind: bool, watch_bytes: int = 0) -> None:
-        """Recompute whether this node is overloaded and must reject requests. This is expensive, so
-        call it only once per timer tick.
-
-        The node is overloaded if the storage engine is behind with flushing, or if its unsent
-        replies use too much memory. `watch_bytes` is the size of the unsent watch events.
+        """Recompute whether the engine is behind or unsent replies, including `watch_bytes`, use
+        too much memory. This is expensive, so call it once per tick.
         """
         self.engine_is_behind = engine_is_behind
         waiting = sum(stream.waiting_bytes for stream in self._open.values())
@@ -253,12 +243,8 @@ class RequestStreams:
         inquiries: list[Inquiry],
         each_bytes: int,
     ) -> None:
-        """Pass a client's batches of commands and queries to this node for processing. Reply with
-        BUSY if the node is overloaded.
-
-        `proposals` are the command batches, and `inquiries` are the query batches. Raise BadFrame
-        if a command batch has no request ids, or if a query batch does not have exactly one id per
-        query.
+        """Pass a client's batches to the node, or reply BUSY. Raise BadFrame if a command batch has
+        no ids, or a query batch lacks exactly one id per query.
         """
         number, identity = stream.number, stream.identity
         for proposal in proposals:

@@ -126,12 +126,10 @@ class WatchStreams:
         *,
         reports_progress: bool = False,
     ) -> int:
-        """Create watches for a client that runs inside the server process. Return the stream id
-        that identifies this set of watches.
+        """Create watches for a client inside this process, and return their stream id.
 
-        The events are passed directly to the `deliver` callback, without a queue. If
-        `reports_progress` is true, each batch of events is followed by a progress notification,
-        which reports the revision up to which all events have been delivered.
+        `deliver` receives the events without a queue, and with `reports_progress` a progress
+        notification after each batch.
         """
         number = self._streams.open(caller)
         self._subscribers[number] = deliver

@@ -70,21 +70,17 @@ class ConsensusCore:
     """Set by the caller if this node's disk is full. Sent in heartbeats and their responses."""
 
     watched: bool
-    """Whether clients have watches on this replica. The node sets this flag.
-
-    A follower reports the flag in its heartbeat responses. If it is set, the leader sends that
-    follower new commit indexes without waiting for the next heartbeat.
+    """Whether clients watch this replica; set by the node. The leader sends a watched follower new
+    commit indexes without waiting for the next heartbeat.
     """
 
     rebuilding: bool
-    """Whether this replica has lost its state machine data and is waiting for a snapshot.
+    """Whether this replica has lost its state and waits for a snapshot. It still acknowledges
+    entries and votes, but cannot apply or serve.
 
-    Such a replica still has its Raft log, so it can acknowledge entries and vote in elections. It
-    cannot apply entries or serve requests, so it normally does not campaign.
-
-    However, it may have the only up-to-date log. It therefore campaigns after it has rejected a
-    candidate whose log is older, or after several election timeouts without a leader. If it wins,
-    it leads only until it has copied its log to a voter whose data is intact.
+    It may have the only up-to-date log, so it campaigns after rejecting a candidate with an older
+    log, or after several election timeouts without a leader. It then leads only until an intact
+    voter has its log.
     """
 
     elapsed: int
@@ -109,10 +105,9 @@ class ConsensusCore:
     ) -> None:
         """Start as a follower from the durable state.
 
-        `log_start` is the (index, term) of the last compacted entry, initially (0, 0).
-        `configuration` is the membership at that index. `applied` may exceed the saved commit
-        index, which is safe because only committed entries are applied. `ticks` is the initial
-        value of this replica's timer tick counter.
+        `log_start` is the (index, term) of the last compacted entry, and `configuration` the
+        membership at that index. `applied` may exceed the saved commit index, which is safe because
+        only committed entries are applied.
         """
         self.elections = elections
         self.voter = Voter(self, elections)
@@ -171,10 +166,9 @@ class ConsensusCore:
         self.now_ms = now
 
     def tick(self) -> bool:
-        """Advance by one tick (``Config.tick_ms``). Return False if the tick caused no work.
+        """Advance by one tick. Return False if the tick caused no work.
 
-        If the process was paused, the caller must not make up for the missed ticks. They would
-        expire the election timeout and start a needless election.
+        Do not make up for ticks missed during a pause: they would start a needless election.
         """
         self.ticks += 1
         self.elapsed += 1
@@ -231,11 +225,8 @@ class ConsensusCore:
 
     @property
     def log_time(self) -> int:
-        """The current time on the Raft group's logical clock, in milliseconds. The leader advances
-        this clock, even without writes, and timestamps new log entries with it.
-
-        On the leader, the value is the timestamp for the next entry. On any other replica, it is
-        the time from which that replica would continue if it became leader.
+        """The log time in milliseconds: on the leader, the next entry's timestamp; otherwise, the
+        time from which this replica would continue as leader.
         """
         if isinstance(self.state, Leader):
             return max(self.state.log_time, self.log.last_stamp)
@@ -268,13 +259,10 @@ class ConsensusCore:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRejection:
-        """Append a log entry that changes the group's members to `configuration`. The change takes
-        effect when it is appended, not when it is committed.
+        """Append an entry that changes the members to `configuration`, effective when appended.
 
-        Return the new entry. Return a ProposeRejection if this replica is not the leader or cannot
-        make the change now, for example because the previous change is not yet committed.
-
-        This method does not check whether new voters have caught up with the log.
+        Reject the change if this replica is not the leader or, for example, the previous change is
+        uncommitted. The caller checks whether new voters have caught up.
         """
         if not isinstance(self.state, Leader):
             return ProposeRejection.NOT_LEADER
@@ -335,11 +323,9 @@ class ConsensusCore:
             self.become_follower(self.term, None, reason)
 
     def connection_lost(self, replica: ReplicaId) -> None:
-        """Record that the connection to the peer `replica` is lost. If that peer is the leader,
-        start a pre-vote immediately.
+        """Record the lost connection to `replica`, and start a pre-vote if it is the leader.
 
-        The caller must first allow a short, random time for reconnecting, and call this method only
-        if the peer is still disconnected.
+        The caller must first allow a short, random time for reconnecting.
         """
         self.disconnected.add(replica)
         if isinstance(self.state, Follower) and self.leader == replica and self.may_campaign():
@@ -394,13 +380,11 @@ class ConsensusCore:
             self.become_follower(self.term, None, "the state is lost")
 
     def rebuild(self, meta: SnapshotMeta) -> bool:
-        """Resume applying log entries after this replica's lost data was restored from a snapshot.
+        """Resume applying after ``meta.index``, once a snapshot has restored the lost state. The
+        caller must write a StateRebuilt record.
 
-        `meta` describes the snapshot. The committed entries after ``meta.index`` will be applied
-        again. The caller must write a StateRebuilt record to the write-ahead log.
-
-        Return False and change nothing if the snapshot is older than the start of the log, or newer
-        than the last committed, durable entry. For a newer snapshot, try :meth:`install` instead.
+        Return False and change nothing if the snapshot is older than the log's start, or newer than
+        the last committed, durable entry. For a newer one, try :meth:`install`.
         """
         assert self.rebuilding, "rebuild requires a lost state"
         if not self.log.start_index <= meta.index <= min(self.commit, self.log.durable):
@@ -457,12 +441,10 @@ class ConsensusCore:
         return messages
 
     def ready(self) -> Ready:
-        """Return and clear the pending output, such as messages to send and entries to write or
-        apply. The output may be empty.
+        """Return and clear the pending output.
 
-        A change of the commit index alone causes no write; it is saved with the next entries or
-        term change, or by ``save_commit``. The saved commit index never exceeds the durable log,
-        because a crash could lose the later entries.
+        The commit index is saved only with entries, with a term change, or by ``save_commit``. The
+        saved index never exceeds the durable log, because a crash could lose the later entries.
         """
         if isinstance(self.state, Leader):
             self.state.flush()
@@ -530,10 +512,10 @@ class ConsensusCore:
         return not isinstance(self.state, Leader) or self.state.health.quorum_has_space()
 
     def with_state(self) -> set[ReplicaId]:
-        """Return the ids of the replicas that have not lost their state machine data.
+        """Return the replicas that have not lost their state.
 
-        On the leader, a follower is included only after it has confirmed this in a heartbeat
-        response in the current term. Other roles lack this information and return all replicas.
+        A leader includes only followers that have confirmed this in its term. Other roles return
+        all replicas.
         """
         if isinstance(self.state, Leader):
             return self.state.health.with_state()
@@ -561,10 +543,8 @@ class ConsensusCore:
         return self.fresh_at > 0 and self.now_ms - self.fresh_at <= staleness_ms_max
 
     def is_caught_up(self, lag_ms_max: int) -> bool:
-        """Return whether this replica has applied the entries that were committed more than
-        `lag_ms_max` milliseconds ago. The result is an estimate for health checks.
-
-        A leader has caught up once it has applied an entry of its own term.
+        """Estimate whether the entries committed more than `lag_ms_max` ago are applied. A leader
+        has caught up once it has applied an entry of its own term.
         """
         if isinstance(self.state, Follower):
             caught_up_at = self.state.caught_up_at(self._applied)
@@ -678,10 +658,10 @@ class ConsensusCore:
         candidate.count(self.replica, True)
 
     def start_election(self, *, transfer: bool, connection_lost: bool) -> None:
-        """Become a candidate in the next term, and request votes (Raft paper, section 5.2).
+        """Become a candidate in the next term (Raft paper, section 5.2).
 
-        The requests are sent only after the candidate's own vote is durable. No election, even in a
-        group of one, is won with a vote that a crash could undo.
+        Votes are requested only after the candidate's own vote is durable, so that a crash cannot
+        undo an election, even in a group of one.
         """
         assert self.has_vote(), "only voters may campaign"
         self._enter_term(self.elections.next_term(self.term, self.replica))

@@ -51,13 +51,10 @@ class Follower:
         self._reached_at = 0
 
     def caught_up_at(self, applied: int) -> int:
-        """Estimate how recent this follower's data is, for health checks. `applied` is the
-        follower's last applied log index.
+        """Return the latest time (ms) at which the leader had committed nothing beyond `applied`,
+        or 0.
 
-        Return the latest time (ms) at which the leader had committed nothing beyond `applied`, or 0
-        if no such time is known.
-
-        The estimate ignores network delays. Stale reads use ``Freshness`` instead.
+        This estimate for health checks ignores network delays. Stale reads use ``Freshness``.
         """
         if self._announced is not None and self._announced[0] <= applied:
             self._reached_at = self._announced[1]

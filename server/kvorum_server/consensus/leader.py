@@ -48,11 +48,7 @@ many normal heartbeat intervals.
 """
 
 NO_OP_LEVEL = 1
-"""The feature level (data format version) that is written into a new leader's no-op entry.
-
-A node cannot apply an entry whose level is newer than its release supports. A no-op uses the lowest
-level, so that every release can apply it.
-"""
+"""The feature level of a new leader's no-op: the lowest, so that every release can apply it."""
 
 
 class Leader:
@@ -64,11 +60,8 @@ class Leader:
         self.health = ReplicaHealth(core, self.followers)
         self.uncommitted_bytes = core.log.bytes_after(core.commit)
         self._not_contacted: set[ReplicaId] = set()
-        """The followers that were skipped when the leader sent heartbeats to confirm pending reads
-        (Raft's ReadIndex).
-
-        To save work, the leader first contacts only the fastest quorum. The skipped followers get a
-        heartbeat at the next tick if the reads are still unconfirmed.
+        """The followers that the read round skipped in favor of the fastest quorum. They get a
+        heartbeat at the next tick if the round is still unconfirmed.
         """
         self.transferee: ReplicaId | None = None
         self._transfer_ends_at = 0
@@ -152,12 +145,10 @@ class Leader:
         )
 
     def _send_heartbeats(self) -> None:
-        """Send a heartbeat to every follower. Step down instead if no quorum has responded
-        recently, or if this leader's own log writes have stalled.
+        """Send heartbeats, or step down if no quorum has responded recently or the disk has
+        stalled.
 
-        Stepping down lets clients find a working leader.
-
-        Reads do not depend on this check; each is confirmed by a read-index round.
+        Stepping down only lets clients find a working leader; reads rely on read rounds.
         """
         core = self.core
         if not self.health.has_active_quorum():
@@ -300,10 +291,8 @@ class Leader:
         return self._replication_due and any(map(self._can_send, self.followers.values()))
 
     def flush(self) -> None:
-        """Send new log entries to the followers. If linearizable reads are queued, also send one
-        round of heartbeats to confirm leadership for all of them (Raft's ReadIndex).
-
-        Called once per batch of events. Entries are sent before the leader's own fsync completes.
+        """Send new entries, before the leader's own sync completes, and start a read round for the
+        queued reads. Called once per turn.
         """
         core = self.core
         if self._replication_due:
@@ -402,11 +391,8 @@ class Leader:
         progress: Progress,
         requests: dict[tuple[int, int], AppendRequest],
     ) -> None:
-        """Send append requests to `replica` until no entries are left or too many requests are in
-        flight. The option ``append_bytes_max`` limits the size of each request.
-
-        `requests` is a cache of append requests, keyed by their range of log indexes. This method
-        adds the requests that it builds, so that they can be reused for other followers.
+        """Send appends to `replica` until no entries are left or too many are in flight. `requests`
+        caches them by index range for other followers.
         """
         core = self.core
         log, end = core.log, self._last_sendable_index(progress)
@@ -437,11 +423,8 @@ class Leader:
         return AppendRequest(self.core.term, previous, term, entries, self.core.commit)
 
     def _commit_notifications_due(self) -> Iterator[tuple[ReplicaId, int]]:
-        """Yield a (follower, commit index) pair for each commit notification that the leader should
-        send now.
-
-        Only followers that serve client watches are notified immediately. The others learn the
-        commit index from the next append request or timer tick.
+        """Yield (follower, commit index) for each watched follower that needs a notification. The
+        others learn the index from the next append or tick.
         """
         commit = self.core.commit
         # Wait until the whole log is committed, because until then later append requests carry the
@@ -559,8 +542,7 @@ class Leader:
         self.core.send(follower, response)
 
     def _start_freshness_round(self) -> None:
-        """Start a round of heartbeats that confirms leadership (Raft's ReadIndex), although no
-        reads are waiting. Replicas use the confirmation to bound the staleness of their data.
+        """Start a read round without reads, to bound the replicas' staleness.
 
         Do nothing if a round is in flight, or if no follower has responded since the last completed
         round started.
@@ -654,12 +636,10 @@ class Leader:
         return self.core.commit >= self.first_index
 
     def _is_stuck(self) -> bool:
-        """Return whether the leader must step down because its log writes have stalled for several
-        election timeouts.
+        """Return whether log writes have stalled for several election timeouts.
 
-        Heartbeats need no disk, so a leader with a hung disk would otherwise keep leading without
-        serving. A *full* disk does not count: reads continue, and leadership is transferred to a
-        voter with free space.
+        Heartbeats need no disk, so such a leader would otherwise keep leading. A *full* disk does
+        not count: reads continue, and leadership is transferred to a voter with free space.
         """
         log = self.core.log
         idle = log.durable == log.last_index
@@ -669,11 +649,8 @@ class Leader:
         return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
 
     def _hand_over(self, progress: Progress) -> None:
-        """Send TimeoutNow to the target of a leader transfer, so that the target starts an
-        election. `progress` is the target's replication state.
-
-        Do nothing if the target still lacks log entries, or if this leader is still applying
-        entries. The message may be lost, so this method is called repeatedly.
+        """Send TimeoutNow to the transfer's target, once it has all entries and this leader has
+        applied them. Called repeatedly, because the message may be lost.
         """
         core = self.core
         assert self.transferee is not None, "no leader transfer is in progress"

@@ -71,10 +71,8 @@ class Progress:
     (Raft's ReadIndex).
     """
     confirmed_at: int = 0
-    """A timestamp (ms) that the follower sent in a heartbeat response. After receiving that
-    timestamp, the leader has confirmed its leadership with a quorum.
-
-    The leader sends the timestamp back, so that the follower can bound the staleness of its data.
+    """The follower's timestamp (ms) after which the leader has confirmed its leadership. It is
+    echoed, so that the follower can bound its staleness.
     """
     disk_full: bool = False
     watched: bool = False
@@ -129,11 +127,8 @@ class Progress:
         return advanced
 
     def rejected(self, refused_index: int, common_index: int) -> None:
-        """Handle a follower's rejection of an append request, by retrying from an earlier log
-        index. Ignore the rejection if it is outdated.
-
-        The rejected request had the entries after `refused_index`. `common_index` is the last index
-        at which the two logs may match.
+        """Retry after `common_index`, the last possible match, unless the rejection of the entries
+        after `refused_index` is outdated.
         """
         match self.state:
             case ProgressState.PROBE:

@@ -109,11 +109,8 @@ def spare_voters(configuration: Configuration, replicas: Collection[ReplicaId]) 
 def keeps_serving(
     before: Configuration, after: Configuration, replicas: Collection[ReplicaId]
 ) -> bool:
-    """Return whether the group stays available if its membership changes from `before` to `after`.
-    `replicas` are the replicas that are alive.
-
-    The live replicas must be able to commit entries after the change. If they could elect a leader
-    before the change, they must also be able to do so afterwards.
+    """Return whether the live `replicas` can commit after the change from `before` to `after`, and
+    can still elect a leader if they could before.
 
     >>> from dataclasses import replace
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)

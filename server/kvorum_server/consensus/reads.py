@@ -23,13 +23,10 @@ from kvorum_server.types import (
 
 @dataclass(slots=True)
 class ReadRounds:
-    """Tracks one replica's read rounds, across all its terms since the process started. A read
-    round is an exchange of heartbeats with a quorum that confirms leadership before linearizable
-    reads are served (Raft's ReadIndex).
+    """One replica's read rounds, across all terms since the process started.
 
-    One round is in flight at a time. Reads that arrive meanwhile share the next round, so under
-    load one round serves a batch. Every heartbeat carries the current round, so a lost heartbeat
-    only delays the round until the next one.
+    One round is in flight, and reads that arrive meanwhile share the next. Every heartbeat carries
+    the current round, so a lost one only delays it.
     """
 
     boot: int
@@ -79,11 +76,8 @@ class ReadRounds:
         return bool(self._in_flight or self.requests)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
-        """Start a round of heartbeats that confirms leadership for all queued reads, and return the
-        round's id.
-
-        The reads will be served once the log is applied up to `commit`, the current commit index.
-        `leader` is this replica's id. The leader counts towards the round's quorum.
+        """Start a round for all queued reads at the index `commit`, and return its id. `leader`
+        counts towards the quorum.
 
         Call this only after the leader has committed an entry of its own term. Before that,
         `commit` may omit writes that the previous leader acknowledged (etcd issue 7331).
@@ -99,12 +93,7 @@ class ReadRounds:
         return self.round
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
-        """Count a heartbeat response from `replica` towards the quorum that confirms leadership for
-        linearizable reads.
-
-        `round` is the id of the round of heartbeats that `replica` responded to. Ignore the
-        response unless that round is the one in flight.
-        """
+        """Count the response of `replica` if `round` is the one in flight."""
         # Round ids are never reused: an id holds the number of times that the node has started, and
         # a counter that only increases while the process runs. A delayed response from an earlier
         # term or process therefore never matches (etcd issue 20418 and related issues).

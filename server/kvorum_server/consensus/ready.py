@@ -34,10 +34,8 @@ class Randomness(Protocol):
 
 @dataclass(slots=True)
 class ReadReady:
-    """Permission to serve a batch of linearizable reads once the log is applied up to ``index``.
-    ``token`` is the id under which the batch was queued.
-
-    If ``index`` is None, no read index could be obtained and the reads must be rejected.
+    """Allows the reads queued under ``token`` once the log is applied up to ``index``. If that is
+    None, they must be rejected.
     """
 
     token: int
@@ -62,11 +60,8 @@ class Ready:
 
     hard_state: HardState | None
     entries: list[Entry]
-    """The log entries to write to the write-ahead log, together with ``hard_state``.
-
-    The caller must write them after the entries of all earlier ``Ready`` objects. Once they are
-    durable, the caller must pass the index and term of the last entry, if any, to
-    ``ConsensusCore.appended``.
+    """The entries to write with ``hard_state``, after those of all earlier ``Ready`` objects. Once
+    they are durable, pass the last one's index and term to ``ConsensusCore.appended``.
     """
     messages: list[tuple[ReplicaId, ConsensusMessage]]
     """Messages to send immediately. A leader replicates in parallel with its own fsync."""

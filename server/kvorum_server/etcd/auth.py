@@ -391,10 +391,8 @@ def _user_name(context: Context) -> str | None:
 
 @contextlib.contextmanager
 def _login_errors(failure: Failure | None = None) -> Iterator[None]:
-    """Convert a LoginRejected exception from the ``with`` block to an EtcdError.
-
-    `failure`, if given, is the gRPC status and message to report. By default, wrong credentials are
-    reported with etcd's standard error, and other rejections keep their own status and reason.
+    """Convert LoginRejected to an EtcdError with the status and message `failure`. By default,
+    wrong credentials get etcd's standard error, and other rejections keep their own.
     """
     try:
         yield

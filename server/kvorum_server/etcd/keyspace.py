@@ -26,15 +26,10 @@ RESERVED_KEY: Final = kvorum_failure(
 
 
 class Keyspace:
-    """Converts between the keys that etcd's clients use and the keys that kvorum stores. Also fills
-    in etcd's response headers.
+    """Converts between etcd's keys and the stored keys under `tag`, and fills in response headers.
 
-    `tag` is the value of the ``--etcd-tag`` option. With the tag ``k8s``, the key ``a`` is stored
-    as ``{k8s}a``. kvorum chooses a key's partition from the text in braces, so all these keys are
-    in one partition.
-
-    The constructor raises EtcdError if the node has not joined a cluster yet, or if the cluster has
-    several partitions and `tag` is empty.
+    The constructor raises EtcdError before the node has joined, or without a `tag` in a cluster
+    with several partitions.
     """
 
     def __init__(self, manager: ReplicaManager, tag: str) -> None:
@@ -70,11 +65,8 @@ class Keyspace:
         return self.prefix + key
 
     def stored_range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-        """Convert the `key` and `range_end` of an etcd request to a (start, end) range of kvorum
-        keys, by adding the configured key prefix, if any.
-
-        The range excludes kvorum's internal keys, so that deleting all keys does not break kvorum's
-        locks and queues.
+        """Return the stored (start, end) of an etcd range. It excludes the reserved keys, so that
+        deleting all keys does not break kvorum's locks and queues.
         """
         if not key or not range_end:
             return self.stored_key(key), b""

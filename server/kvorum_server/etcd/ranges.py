@@ -83,10 +83,8 @@ class Reservation:
                 return
 
     async def grow(self, range_bytes: int) -> None:
-        """Extend this memory reservation to cover the key range that is being read, waiting if
-        necessary. `range_bytes` is the total size of the data collected from that range so far.
-
-        Raise EtcdError if the whole response would exceed the maximum response size.
+        """Extend the reservation to `range_bytes` in total, waiting if necessary. Raise EtcdError
+        above the maximum response size.
         """
         size_bytes = self.finished_bytes + range_bytes
         if size_bytes > self._reader.response_bytes_max:
@@ -204,12 +202,7 @@ class RangeReader:
         return response
 
     async def fill_from_history(self, context: Context, reads: Sequence[MissingRead]) -> None:
-        """Complete the response of an etcd transaction that has already run, by fetching the
-        results of the range reads in `reads`.
-
-        A transaction leaves two kinds of reads to this method: reads with a large result, and reads
-        at a past revision.
-        """
+        """Complete the large and past-revision `reads` of a txn that has already run."""
         reservation = Reservation(self, context, can_restart=False)
         try:
             await reservation.start()

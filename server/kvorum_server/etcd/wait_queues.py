@@ -62,11 +62,8 @@ def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> E
 
 
 def candidates_of(name: bytes, *, limit: int = 0) -> etcd.RangeRequest:
-    """Return a range request that lists the clients that hold or wait for the lock or election
-    `name`. Each client is one key, and the oldest comes first.
-
-    By default, the request reads all keys without their values. With a positive `limit`, it reads
-    up to `limit` keys with their values.
+    """Return a request for the candidates of `name`, oldest first: all keys without values, or
+    `limit` keys with values.
     """
     return etcd.RangeRequest(
         key=name + b"/",
@@ -129,11 +126,10 @@ class WaitQueues:
     async def acquire(
         self, context: Context, name: bytes, lease: int, value: bytes, *, if_deleted: Failure
     ) -> Candidate:
-        """Add the client's key to the wait queue of the lock or election `name`, and wait until
-        that key is first in the queue. Return a ``Candidate`` that describes the key.
+        """Join the queue `name`, and wait until the key is first.
 
-        Raise ``EtcdError(if_deleted)`` if the key is deleted during the wait. If the wait fails or
-        is cancelled, remove the key from the queue.
+        Raise ``EtcdError(if_deleted)`` if the key is deleted meanwhile. Leave the queue if the wait
+        fails or is cancelled.
         """
         # A cancelled write may still be applied, so its result is needed to undo it.
         joining = asyncio.create_task(self._join(context, name, lease, value))
@@ -210,12 +206,8 @@ class WaitQueues:
         return candidate
 
     async def _leave(self, context: Context, joined: Candidate) -> None:
-        """Withdraw a client from the queue for a lock or an election, after its etcd ``Lock`` or
-        ``Campaign`` request has failed or been cancelled.
-
-        Each client in the queue is represented by a key, which this method deletes. `joined` holds
-        that key and the revision at which the request wrote it. The key is kept if the client
-        already held the lock before the request, or if a retry has written the key again since.
+        """Delete the key of a failed or cancelled call, unless the client held the lock before the
+        call, or a retry has written the key again.
         """
         if not joined.predecessor and joined.create_revision < joined.revision:
             return  # an earlier call has made this lease the owner
@@ -235,8 +227,7 @@ class WaitQueues:
         without_puts: bool = False,
         check: Callable[[], None] = lambda: None,
     ) -> list[WatchEvent]:
-        """Wait for a change in the key range from `key` to `end`, and return the first batch of
-        watch events after the revision `after`. Return an empty list if those events have been
+        """Wait for the first events in the range after the revision `after`; return [] if they are
         compacted. `check` runs periodically and after the change, and may raise to end the wait.
         """
         keyspace, backend, subscriber = context.keyspace, context.backend, _NextEvents()
@@ -267,11 +258,8 @@ class WaitQueues:
 def _find(
     queue: Sequence[etcd.KeyValue], key: bytes, lease: int, revision: int
 ) -> Candidate | None:
-    """Look up a client's `key` in `queue`, the wait queue of a lock or an election as read at
-    `revision`.
-
-    Return a ``Candidate`` with the key's revisions and the key just ahead of it in the queue.
-    Return None if `key` is not in the queue.
+    """Return the candidate with `key` and its predecessor in `queue`, as read at `revision`, or
+    None.
     """
     predecessor = b""
     for entry in queue:

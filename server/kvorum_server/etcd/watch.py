@@ -186,10 +186,8 @@ class WatchStream:
                     self._send_canceled(NO_WATCH, created=True, reason=_reason_of(error))
 
     async def _validate(self, request: Request) -> int | KvorumError:
-        """Check one request from the client's watch stream. Errors are returned, not raised.
-
-        For a request to create a watch, validate and authorize it, and return the store's current
-        revision. Cancel and progress requests need no check, so return 0 for them.
+        """Validate and authorize a request to create a watch, and return the current revision or
+        the error. Return 0 for other requests.
         """
         if isinstance(request, KvorumError):
             return request
@@ -380,11 +378,9 @@ class WatchStream:
             await asyncio.sleep(RESUME_SECONDS)
 
     async def _tick(self) -> None:
-        """Run the periodic maintenance of this stream's watches until cancelled.
-
-        Schedule a progress notification for each idle watch that has requested them. If a watch
-        gets its events from another node, switch it to this node's replica once that replica is
-        usable. Raise TooStale, which ends the stream, if that other node is silent for too long.
+        """Periodically schedule the requested progress notifications, and move relayed watches to a
+        usable local replica. Raise TooStale, which ends the stream, if a relay is silent for too
+        long.
         """
         is_current = partial(has_current_replica, self._service.node.manager)
         while True:

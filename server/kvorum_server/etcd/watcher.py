@@ -84,11 +84,8 @@ class Buffers:
         self.total_bytes = 0
 
     def resize(self, watcher: "Watcher", size: int) -> bool:
-        """Record that `watcher` now buffers `size` bytes of events. Return False if the node's
-        memory limit is exceeded and the watch must discard those events.
-
-        The watch that has been buffering the longest is exempt from the limit, so that at least one
-        watch can always make progress.
+        """Record that `watcher` buffers `size` bytes. Return False if it must discard them, because
+        the node's limit is exceeded. The longest-buffering watch is exempt, to guarantee progress.
         """
         self.total_bytes += size - self._sizes.get(watcher, 0)
         if not size:
@@ -99,11 +96,8 @@ class Buffers:
 
 
 class Watcher:
-    """Sends the events of one etcd watch to the client's gRPC stream. The events of a revision are
-    sent only after all of them have arrived.
-
-    If the client is too slow, the watch pauses and discards its buffered events. When the watch
-    resumes, it fetches those events again from the store's history.
+    """Sends one watch's events in whole revisions. For a slow client it pauses, discards its
+    buffer, and later reads the events from the history.
     """
 
     def __init__(
@@ -132,10 +126,8 @@ class Watcher:
         """The total size, in bytes, of the encoded events that this watch has not sent yet."""
         self._is_attached = False
         self._is_admitted = False
-        """Whether this watch may send events without checking for space in the send buffer.
-
-        Set when the watch sends more than ``SMALL_REPLY_BYTES`` of events at once. Cleared by the
-        next call of :meth:`_advanced`, so only a bounded number of events skip the check.
+        """Whether events may be sent without checking for space. Set by a response above
+        ``SMALL_REPLY_BYTES`` and cleared by the next :meth:`_advanced`, which bounds the exemption.
         """
         self._resumed_revision = 0
         """The current revision when this watch last started or resumed."""
@@ -161,10 +153,8 @@ class Watcher:
         self._buffers.resize(self, 0)
 
     def complete_revision(self, store_revision: int) -> int:
-        """Return the revision up to which the client has been sent every event of this watch.
-
-        `store_revision` is the current revision of the key-value store. Return 0 if the watch
-        starts at a future revision, later than ``store_revision + 1``.
+        """Return the revision up to which all events were sent, or 0 if the watch starts after
+        ``store_revision + 1``.
         """
         if self._batches:
             return _revision_of(self._batches[0].events[0]) - 1

@@ -171,19 +171,14 @@ def add_deleted(
 
 
 class MissingRead(NamedTuple):
-    """A range read in an etcd transaction that must be completed after the transaction has run.
-    This happens if the range is too large or is read at a past revision.
-
-    ``spans`` lists the key ranges that still have to be read. ``selection`` is the object that
-    builds the ``RangeResponse`` from their keys.
+    """A range read to complete after its txn, because it is too large or is at a past revision.
+    ``selection`` builds the response from the keys of ``spans``.
     """
 
     selection: Selection
     spans: list[Span]
-    """The key ranges that still have to be read, each with the revision at which to read it.
-
-    The revisions can differ, because a read within a txn must see the txn's earlier writes but not
-    its later ones.
+    """The ranges left to read, each with its revision. These differ because a read sees only the
+    txn's earlier writes.
     """
 
 

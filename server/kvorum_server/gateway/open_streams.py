@@ -39,11 +39,8 @@ class OpenStreams:
     def __init__(self, guard: CallGuard) -> None:
         self._guard = guard
         self._calls: dict[tuple[str, RemoteCaller, bool], dict[Interrupt, bool]] = {}
-        """The running calls, as a nested dict.
-
-        The outer key is (RPC method, client, whether the call started unauthenticated). The inner
-        key is a callback that interrupts one call. The value is True if that call may run
-        indefinitely.
+        """The running calls: (method, client, started unauthenticated) to each call's interrupt
+        callback, and whether that call is endless.
         """
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopping = False
@@ -61,11 +58,10 @@ class OpenStreams:
         *,
         is_endless: bool,
     ) -> Iterator[None]:
-        """Monitor the authorization of a running gRPC call during a ``with`` block. Run the
-        callback `interrupt` if the client loses its permission to call the RPC `method`.
+        """Call `interrupt` if the client loses its permission for `method` during the block.
 
-        Set `is_endless` for a call that may run indefinitely, such as a watch. `interrupt` then
-        also runs when the node stops, and ClientClosed is raised if the node is already stopping.
+        With `is_endless`, also call it when the node stops, and raise ClientClosed if it is already
+        stopping.
         """
         if self._is_stopping and is_endless:
             raise ClientClosed()

@@ -31,11 +31,8 @@ Json = dict[str, Any]
 
 
 async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Json:
-    """Return a JSON summary of the cluster: its nodes, partitions, problems and unfinished
-    transactions.
-
-    If the user has no permission to list transactions, pass the error message as `denial`. The
-    summary then contains that message instead of the transactions.
+    """Return the nodes, partitions, problems and unfinished transactions. A `denial` message
+    replaces the transactions.
     """
     status, (transactions, refusal) = await asyncio.gather(
         client.cluster_status(activity=True, timeout=STATUS_SECONDS), _transactions(client, denial)
@@ -46,11 +43,8 @@ async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Js
 async def _transactions(
     client: AsyncClient, denial: str | None
 ) -> tuple[Sequence[TransactionInfo] | None, str]:
-    """List the cluster's prepared but unfinished transactions, and return the pair (transactions,
-    denial reason).
-
-    The first item is None if the request fails. The second is empty unless permission was denied.
-    If the caller passes a known reason in `denial`, no request is sent.
+    """Return the unfinished transactions, or None on failure, and the reason if permission was
+    denied. A known `denial` skips the request.
     """
     if denial is not None:
         # Every partition would reject the request and log the rejection.

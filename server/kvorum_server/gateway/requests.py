@@ -33,10 +33,8 @@ Normally a fifth of the remaining time is set aside; see :func:`cluster_timeout`
 
 
 def cluster_timeout(remaining: float | None) -> float:
-    """Return the timeout, in seconds, for forwarding a gRPC call to the cluster. It is slightly
-    less than `remaining`, the time until the call's deadline.
-
-    The difference lets the caller receive the error in time, even from a busy node.
+    """Return slightly less than the `remaining` seconds of a call, so that its caller receives the
+    error in time, even from a busy node.
 
     >>> [cluster_timeout(remaining) for remaining in (30.0, 2.0, 0.1, None)]
     [29.0, 1.6, 0.05, 5.0]

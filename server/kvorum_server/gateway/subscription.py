@@ -379,10 +379,7 @@ class Subscription:
             self.attach()
 
     def check_relays(self, silence_seconds_max: float) -> None:
-        """Raise TooStale if this watch gets its events from a remote node and that node has stopped
-        responding.
-
-        A node counts as unresponsive if it has sent neither events nor progress notifications for
+        """Raise TooStale if a relaying node has sent neither events nor progress for
         `silence_seconds_max` plus a grace period.
         """
         for position, relay in self._relays.items():

@@ -17,11 +17,8 @@ the idle ones.
 """
 
 ClientKey: TypeAlias = tuple[int, bool] | None
-"""The key of a cached client: (user id, whether the user logged in with a password). None while
-auth is disabled.
-
-A password login becomes invalid when the password changes, but a certificate login does not. The
-two therefore cannot share a client.
+"""(user id, whether the user logged in with a password), or None while auth is disabled. The two
+kinds of login cannot share a client, because a password change invalidates only one.
 """
 
 
@@ -44,13 +41,10 @@ class UserClients:
         self._is_closed = False
 
     def get(self, key: ClientKey, identity: Identity | None) -> NodeClient:
-        """Return the cached client that sends requests as the user `identity`, and create it if
-        needed. `key` identifies that user in the cache.
+        """Return the cached client of `identity`, or create it; raise ClientClosed instead if the
+        node is stopping.
 
-        The cache may close idle clients, so the caller must not keep the result across an
-        ``await``. Use :meth:`using` to keep a client longer.
-
-        Raise ClientClosed if the user has no client yet and the node is stopping.
+        Idle clients may be closed, so use :meth:`using` to keep one across an ``await``.
         """
         client = self._clients.get(key)
         if client is None:

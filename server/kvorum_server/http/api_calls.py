@@ -16,10 +16,8 @@ from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudg
 from kvorum_server.transport.http2.plain_call import PlainCall
 
 PART_BYTES: Final = 64 << 10
-"""The size of the chunks in which HTTP request bodies are read and responses are written.
-
-It is also the flow control threshold: a streaming response with more unsent bytes than this waits
-for the client to read them.
+"""The chunk size of request and response bodies. A streaming response with more unsent bytes waits
+for its client.
 """
 TRANSFER_SECONDS: Final = 30.0
 """The timeout for receiving an HTTP request body, and for each wait to send the remaining response
@@ -46,9 +44,8 @@ class SharedBuffers:
         self._encoding = asyncio.Lock()
 
     def resize(self, call: "HttpExchange", old_bytes: int, new_bytes: int) -> None:
-        """Record that an API call now buffers `new_bytes` bytes instead of `old_bytes`. If all
-        calls together exceed the memory limit, abort those that have held memory for too long. If
-        that frees too little, abort the call that has just grown.
+        """Record a call's new buffer size. Above the limit, abort the calls that have held memory
+        for too long, and then `call` if that frees too little.
         """
         if new_bytes < old_bytes:
             self.budget.release(call, old_bytes)
@@ -119,10 +116,8 @@ class ApiCalls:
 
 
 class HttpExchange:
-    """Streams the response to one HTTP request, with flow control. The buffered bytes count against
-    a memory limit that all of the node's API calls over HTTP share.
-
-    Create it in the request's handler, and call :meth:`close` before the handler returns.
+    """Streams one response, with flow control and within the shared memory limit. Call
+    :meth:`close` before the request's handler returns.
     """
 
     def __init__(
@@ -148,10 +143,8 @@ class HttpExchange:
             self._writer = asyncio.create_task(self._write_stream())
 
     def can_send(self, size: int) -> bool:
-        """Return whether a message of `size` bytes may be added to this HTTP response now.
-
-        Return False if the response is closed or has too much unsent data. For a large message,
-        also return False if the node's HTTP buffers use too much memory.
+        """Return whether `size` bytes may be sent: the response is open, has little unsent data
+        and, for a large message, the node's buffers have capacity.
         """
         has_memory = size <= SMALL_REPLY_BYTES or self._buffers.has_capacity.is_set()
         return has_memory and self._unsent_bytes <= PART_BYTES and not self._is_closed

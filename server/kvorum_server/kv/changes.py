@@ -22,13 +22,7 @@ For example, (7, 0) is the first event of revision 7, and (7, 1) is the second.
 """
 
 Change = tuple[Position, bytes, bytes, int]
-"""A watch event, as a tuple of:
-
-* its revision and its index within that revision;
-* the key;
-* the key's new value and metadata, encoded as in storage;
-* the revision of the key's previous value, or 0 if the key did not exist.
-"""
+"""An event: position, key, encoded version, and previous revision (0 if the key did not exist)."""
 
 MARK_EVENTS = 1024
 

@@ -147,11 +147,8 @@ def slices(
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Return the first revision of a Raft group that is restored from a backup. The result is
-    always greater than `held`, the group's revision in the backup.
-
-    `now` is a revision that the caller proposes. It is returned if it is greater than `held`.
-    Otherwise the result is ``held + bump``.
+    """Return the first revision of a restored group: `now` if that exceeds `held`, the revision in
+    the backup, and otherwise ``held + bump``.
 
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)
@@ -160,14 +157,10 @@ def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> in
 
 
 def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0) -> MetaRow:
-    """Return the initial log index, term, timestamp and revisions of a Raft group that is restored
-    from a backup. `saved` holds the group's values in the backup.
+    """Return the initial metadata of a restored group. The log index increases by `revision_bump`;
+    see ``revision_after`` for the revision.
 
-    The new revision is `revision_min` if that exceeds the saved revision, and otherwise the saved
-    revision plus `revision_bump`. The log index always increases by `revision_bump`.
-
-    All revisions below the new one count as compacted. A client that watches or reads at such a
-    revision gets ``Compacted``, so lost writes do not go unnoticed.
+    All earlier revisions count as compacted, so that lost writes do not go unnoticed.
 
     >>> restored_meta(BackupGroup(revision=7, index=9, term=3, log_time=1000), 100)
     MetaRow(index=109, term=3, stamp=1000, revision=107, compacted_revision=107, format=1)
@@ -190,12 +183,7 @@ def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0)
 def restored_leases(
     space: int, meta: MetaRow, leases: Iterable[BackupLease]
 ) -> dict[bytes, bytes | None]:
-    """Return the storage rows for the leases in a backup.
-
-    Each lease gets its full TTL again, unless it was already being deleted.
-
-    A holder can renew its lease in the new cluster; otherwise it expires with its keys as usual.
-    """
+    """Return the rows of a backup's leases. Each gets its full TTL again, unless it was ending."""
     prefix = table_prefix(space, Table.LEASE)
     rows: dict[bytes, bytes | None] = {}
     for lease, ttl_ms, is_ending, is_private, owner in leases:
@@ -208,14 +196,9 @@ def restored_leases(
 def restored_items(
     space: int, items: Iterable[BackupItem], level: int
 ) -> dict[bytes, bytes | None]:
-    """Return the storage rows for the key-value `items` of a backup, including the rows that attach
-    keys to leases.
+    """Return the rows of a backup's `items`, including those that attach keys to leases.
 
-    `space` is the number that prefixes the replica's storage keys. `level` is the feature level
-    (format version) of the restored cluster.
-
-    No watch events are stored for the items. Their revisions count as compacted, so such events
-    would never be read.
+    No events are stored, because the items' revisions count as compacted.
     """
     prefix, lease_prefix = table_prefix(space, Table.CURRENT), table_prefix(space, Table.LEASE_KEY)
     rows: dict[bytes, bytes | None] = {}
@@ -272,11 +255,8 @@ def leases_error(last: int, leases: Iterable[BackupLease]) -> str | None:
 def items_error(
     saved: BackupGroup, leases: Container[int], last_key: bytes, items: Sequence[BackupItem]
 ) -> str | None:
-    """Validate a batch of key-value `items` from a backup. Return an error message, or None if all
-    are valid.
-
-    The keys must be in ascending order and greater than `last_key`. Each item's lease must be in
-    `leases`, and its revisions must not exceed ``saved.revision``.
+    """Return an error message unless the keys of `items` ascend from `last_key`, their leases are
+    in `leases`, and their revisions are at most ``saved.revision``.
 
     >>> item = BackupItem(b"k", b"v", 2, 9, 1, 0)
     >>> items_error(BackupGroup(group=1, revision=5), (), b"", [item])

@@ -49,11 +49,8 @@ AFTER_REVISIONS = b"\xff"
 
 
 Pending = Callable[[int, bytes, int], bytes]
-"""A callback that looks up a write made by the Raft log entry that is being applied. Such writes
-are still in a list of in-memory buffers.
-
-The arguments are (index of the buffer, key, revision). The result is the written value with its
-metadata.
+"""Returns a version that the current entry has written and that is still in memory, given (chunk,
+key, revision).
 """
 
 
@@ -72,11 +69,8 @@ class History:
     def version_at(
         self, view: RowSource, key: bytes, revision: int, pending: Pending | None = None
     ) -> bytes | None:
-        """Return the stored record (value and metadata) that `key` had at `revision`, or None if
-        the key did not exist then.
-
-        While a log entry is being applied, some of its writes are only in memory. The caller must
-        then pass `pending`, a function that looks up those writes.
+        """Return the version of `key` at `revision`, or None. `pending` is required while an entry
+        is being applied.
         """
         escaped = escape(key)
         current_key = self._current_prefix + escaped
@@ -157,11 +151,8 @@ class History:
     def _history_rows(
         self, view: RowSource, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the history rows of the keys in the range of `query`. These rows hold the
-        keys' old versions, at all revisions.
-
-        The keys are in ascending order, or descending if ``query.reverse`` is set. If the key
-        `beyond` is given, start after that key.
+        """Iterate over the history rows in the range and order of `query`, after the key `beyond`
+        if it is given.
         """
         start, end = table_range(self.space, Table.HISTORY, query.key, query.range_end)
         if beyond is not None and query.reverse:
@@ -178,10 +169,7 @@ class History:
         row: bytes,
         pending: Pending | None,
     ) -> bytes | None:
-        """Decode `row`, a stored history record, and return the past version of a key that it
-        describes. The version is either in the record or in a watch event that the record refers
-        to. Return None if the record marks a deletion.
-        """
+        """Return the version that the history `row` holds or points to, or None for a tombstone."""
         if row[0] == HistoryKind.INLINE:
             return row[1:]
         if row[0] == HistoryKind.TOMBSTONE:
@@ -232,9 +220,7 @@ def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[by
 
 
 def _skipped(row: bytes) -> Iterator[None]:
-    """Return an iterator that yields None once, and once more for each full KiB in `row`.
-
-    A range scan yields these placeholders when it skips a stored row. The caller of the scan counts
-    them to decide when to pause.
+    """Yield None once for the skipped `row` and once per KiB, so that a scan can count when to
+    pause.
     """
     return repeat(None, 1 + len(row) // ROW_BYTES)

@@ -56,13 +56,8 @@ class Intents:
                 raise _conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Check that a transaction can commit in this Raft group, and return its writes as a list
-        of puts and deletes. An increment becomes a put of the resulting number. `part` holds the
-        transaction's reads and writes in this group.
-
-        Raise Rejection if a key has changed since the transaction read it, if another transaction
-        holds a conflicting lock, or if an increment fails. Applying the returned writes cannot
-        fail.
+        """Return the intents of `part`, with increments converted to puts. Raise Rejection for a
+        changed key, a conflicting lock or a failed increment.
         """
         self.validate(part, budget)
         return [self._intent(operation) for operation in part.writes]

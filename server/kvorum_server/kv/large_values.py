@@ -60,12 +60,7 @@ def value_row_key(space: int, revision: int, escaped: bytes) -> bytes:
 
 
 def large_key(space: int, current_key: bytes) -> bytes:
-    """Return the storage key under which a large value is stored.
-
-    `current_key` is the storage key of the value's metadata. The result is `current_key` with its
-    prefix replaced by that of the table for large values. `space` is the number that prefixes all
-    storage keys of the replica.
-    """
+    """Return the row key in the large table that corresponds to `current_key`."""
     return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
 
 

@@ -253,15 +253,11 @@ class KvMachine:
         return self._prefetcher.start(requests)
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Apply the next log entry, and return one encoded Result for each command in it.
+        """Apply the next entry's commands in order, and return an encoded Result for each.
 
-        The outcome depends only on the stored data, `entry` and the server options, never on a
-        clock or randomness. The commands run in order, and each sees the writes of the earlier
-        ones.
-
-        Watch events, client sessions and the applied index are stored once, after the last command.
-        All changes go to a write buffer, which the caller flushes to the storage engine in one
-        write. Each result is encoded once, both for the client and for the session's cache.
+        The outcome depends only on the rows, `entry` and the options. Events, sessions and the
+        applied index are stored once, after the last command, in a buffer that the caller writes
+        atomically.
         """
         assert entry.index == self._index + 1, "entries must be applied in order, exactly once"
         assert entry.stamp >= self._stamp, "log time must not decrease"
@@ -359,12 +355,10 @@ class KvMachine:
         ]
 
     def _with_range_limit(self, result: Result) -> Result:
-        """Return `result`. If it is a RANGE_TOO_LARGE error, first append the value of the
-        ``range_keys_max`` setting to its message, so that the client learns the limit.
+        """Return `result`, with the value of ``range_keys_max`` added to a RANGE_TOO_LARGE message.
 
-        Only the response to the client gets this addition. The copy of the result that is stored to
-        answer retries keeps the original message, because replicas that run different releases must
-        store identical bytes.
+        The stored result keeps the original message, because all releases must store the same
+        bytes.
         """
         if result.error.code == ErrorCode.RANGE_TOO_LARGE:
             result.error.message += f"; range_keys_max is {self._config.range_keys_max}"
@@ -476,11 +470,8 @@ class KvMachine:
         return result.SerializeToString()
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
-        """Raise this Raft group's revision to at least ``command.revision``. This is used after
-        data was copied from another cluster, so that new revisions and fencing tokens exceed the
-        ones that the other cluster issued.
-
-        The skipped revisions count as compacted.
+        """Raise the revision to at least ``command.revision``, so that fencing tokens exceed those
+        of the cluster that the data came from. The skipped revisions count as compacted.
         """
         versions = self._versions
         versions.revision = max(versions.revision, command.revision)
@@ -490,10 +481,8 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Apply a command that asks every replica to hash its data for a consistency check. This
-        method only schedules the hashing.
-
-        The command has no effect if it asks for a hash format that this release does not support.
+        """Schedule the hashing for a state check, unless this release lacks the requested hash
+        format.
         """
         self.hash_due = 0 < command.format <= HASH_FORMAT
         result = Result()
@@ -551,11 +540,8 @@ class KvMachine:
         return result
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
-        """Queue a transaction for the keys that it will use, so that it has priority over later
-        requests. The keys are not locked.
-
-        Raise a LOCKED error if the transaction must still wait for its turn. The transaction keeps
-        its place in the queue, and its client retries the request.
+        """Queue a transaction for its keys, without locking them. Raise LOCKED until its turn has
+        come; it keeps its position while its client retries.
         """
         if len(request.ticket) != TICKET_BYTES:
             raise Rejection(

@@ -204,10 +204,8 @@ class Versions:
         self._changed = True
 
     def commit(self) -> int:
-        """Finish the writes of the current command, and return the key-value store's revision. The
-        revision increases by one if the command wrote any key.
-
-        As in etcd, an empty store is at revision 1, and all writes of one command share a revision.
+        """Finish the current command, and return the revision, which increases by one if it wrote
+        any key.
         """
         if self._changed:
             self.revision += 1
@@ -238,11 +236,8 @@ class Versions:
         return self._overlay.get(tombstone) is not None
 
     def begin_transaction(self) -> None:
-        """Start recording how to undo changes to keys and leases, because a Txn command may fail
-        partway.
-
-        From now on, each write saves the previous value of its row. ``commit`` keeps the changes.
-        ``roll_back`` restores the saved values, as if nothing had been written.
+        """Start saving the previous rows, because a txn may fail partway. End with ``commit`` or
+        ``roll_back``.
         """
         assert self._undo is None, "a transaction is already open"
         assert not self._changed, "a transaction must start a new command"
@@ -306,11 +301,8 @@ class Versions:
         return Values(view, self.space, self._cache)
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
-        """Return the record (value and metadata) that was written to `key` at `revision` by the log
-        entry that is being applied.
-
-        That entry's writes are still in memory, in a list of buffers. `chunk` is the index of the
-        buffer to search.
+        """Return the version that the current entry wrote to `key` at `revision`, from its buffered
+        `chunk`.
         """
         parts = self._chunks[chunk]
         for index in range(1, len(parts), 3):
@@ -417,9 +409,8 @@ class Versions:
         lease: int,
         referenced_bytes: int = 0,
     ) -> bytes:
-        """Add a watch event for a write to `key` by the log entry that is being applied. Return the
-        bytes to store for the key: its metadata followed by `value`, or a reference to a value of
-        `referenced_bytes`.
+        """Add the event of a write, and return its version: the header and `value`, or a reference
+        to a value of `referenced_bytes`.
         """
         size = EVENT.size + len(key) + VERSION.size + len(value)
         parts = self._chunks[-1]
@@ -440,11 +431,8 @@ class Versions:
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
     ) -> bytes:
-        """Save the previous value of a key that is overwritten or deleted at `revision`, so that
-        reads at earlier revisions can find it. Return `old` in its stored form.
-
-        `old` holds that value and its metadata, and `mod` is the revision that wrote it. `escaped`
-        is the key in its storage encoding.
+        """Add the history row of the version `old`, written at `mod` and replaced at `revision`.
+        Return `old` in its stored form.
         """
         if self.recent is not None:
             self.replaced[escaped, revision] = old

@@ -134,14 +134,11 @@ class Operations:
     def delete_range(
         self, delete: DeleteRange, result: Result, budget: Budget, bytes_max: int = 0
     ) -> None:
-        """Delete the keys in the range of the request `delete`, in key order. Stop early if a limit
-        is reached.
+        """Delete the keys of the range in order, within `budget` and `bytes_max` of values (0 for
+        no limit).
 
-        `budget` limits the number of keys and the response size. `bytes_max` limits the total size
-        of the deleted values; 0 means no limit.
-
-        An atomic request may leave keys to the sweep. If its range exceeds `budget`, delete nothing
-        and raise a RANGE_TOO_LARGE error.
+        An atomic request may leave keys to the sweep. If it exceeds `budget`, delete nothing and
+        raise RANGE_TOO_LARGE.
         """
         versions, response = self._versions, result.delete_range
         if self._locks.held:
@@ -264,11 +261,9 @@ class Operations:
         result.done.SetInParent()
 
     def _end_lease(self, identity: int, count: int, budget: Budget, *, whole: bool = False) -> int:
-        """Delete as many of a lease's `count` keys as `budget` allows, and return how many. The
-        lease is deleted with its last key.
-
-        Keys that a transaction has locked are skipped. If `whole` is true, a locked key instead
-        causes a LOCKED error, and nothing is deleted.
+        """Delete as many of a lease's `count` keys as `budget` allows, and the lease with its last
+        key. Return the number. Locked keys are skipped, or with `whole` raise LOCKED before any
+        deletion.
         """
         if budget.keys_left < count <= budget.sweep_keys_left:
             return self._sweep.end_lease(identity, count, budget)
@@ -372,10 +367,8 @@ def _spend(budget: Budget, version: bytes) -> None:
 
 
 def _integer(value: bytes) -> int:
-    """Parse `value` as an integer. Raise a NOT_AN_INTEGER error if it is not a valid one.
-
-    The format is that of Redis: signed 64-bit decimal with an optional minus sign, and without
-    leading zeros, plus sign or spaces.
+    """Parse `value` as Redis does: a 64-bit decimal without leading zeros, plus sign or spaces.
+    Raise NOT_AN_INTEGER otherwise.
     """
     if _INTEGER.fullmatch(value):
         number = int(value)

@@ -88,10 +88,8 @@ class Queries:
         """
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
-        """Run `query` at `log_time`, the time on the Raft group's clock in milliseconds. Return its
-        result, or a RunningScan to continue later if the range is too large for one step.
-
-        Raises Rejection if the query is rejected.
+        """Return the result of `query`, or a RunningScan if its range needs several steps. Raise
+        Rejection if it is rejected.
         """
         arm = query.WhichOneof("query")
         if query.consistency == Query.STALE:
@@ -125,11 +123,8 @@ class Queries:
                 )
 
     def _check_locks(self, kind: str | None, query: Query, log_time: int) -> None:
-        """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing.
-        Reads at a past revision are never blocked.
-
-        `kind` is the type of query, such as "get". `log_time` is the current time (ms), which is
-        included in the error for the client's retry.
+        """Raise LOCKED, with `log_time` for the client's retry, if `query` reads the current value
+        of a key that is locked for writing.
         """
         try:
             if kind == "get" and not query.get.revision:

@@ -47,10 +47,8 @@ class Rejection(Exception):
         return Result(error=self.error)
 
     def stored_result(self, level: int) -> bytes:
-        """Return this error as an encoded Result, which must be identical on all replicas.
-
-        `level` is the format version of the log entry that contains the rejected command. For old
-        format versions, the result has the old wording of the error message.
+        """Return the encoded Result in the wording of the entry's `level`, identical on all
+        replicas.
         """
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:

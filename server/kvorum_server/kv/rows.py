@@ -77,11 +77,8 @@ An event that exceeds the limit by itself is stored alone in a larger row.
 """
 
 VERSION = struct.Struct(">qqqqHI")
-"""The layout of the header that precedes each stored value.
-
-The fields are the key's create revision, mod revision, version counter and lease id. Two more
-fields locate the watch event that wrote the value: its row number among the event rows of its log
-entry, and its byte offset in that row.
+"""A version's header: create revision, mod revision, version counter, lease id, and the chunk and
+byte offset of the event that wrote it.
 """
 
 SUMMARY = struct.Struct(">qqqq")
@@ -92,47 +89,31 @@ These are also the first fields of the header of every stored value.
 """
 
 EVENT = struct.Struct(">qII")
-"""The layout of the header of a stored watch event.
-
-The fields are the revision of the key's previous value (0 if none), the length of the key, and the
-length of the new value including its metadata.
-"""
+"""An event's header: previous revision (0 if none), key length, and length of the new version."""
 
 EVENT_ROW = struct.Struct(">Q")
-"""The layout of the header of a storage row that holds watch events.
-
-Its only field is the timestamp (ms) of the Raft log entry that produced the events, plus
-``HAS_TRAILER`` if the row ends with a trailer and its length.
+"""An event row's header: the entry's stamp, plus ``HAS_TRAILER`` if the row ends with a trailer and
+its length.
 """
 
 HAS_TRAILER = 1 << 63
 TRAILER_LENGTH = struct.Struct(">I")
 
 EVENT_KEY = struct.Struct(">qH")
-"""The layout of the key of a storage row that holds watch events.
-
-The events of one Raft log entry may fill several rows. The fields are the last revision that the
-entry wrote, and the row's number among those rows.
-"""
+"""An event row's key: the last revision that its entry wrote, and the chunk number."""
 
 REVISION = struct.Struct(">q")
 
 POINTER = struct.Struct(">BqHI")
-"""The binary layout of a history row that refers to an old value instead of containing it.
-
-The fields are the tag ``HistoryKind.POINTER``, the revision that replaced the value, and the
-value's location in the event table (chunk number and byte offset).
+"""A pointer: ``HistoryKind.POINTER``, the revision that replaced the value, and the chunk and byte
+offset of its event.
 """
 
 SESSION_KEY = struct.Struct(">QQ")
 """The key of a session row: the session id and the index of the log entry that wrote it."""
 
 SESSION_ROW = struct.Struct(">QQI")
-"""The layout of the header of a storage row that holds results of a client session's commands.
-
-The fields are the timestamp (ms) of the Raft log entry that wrote the row, the lowest sequence
-number that the client has not acknowledged, and the number of results.
-"""
+"""A session row's header: stamp, ``acknowledged_below`` and the number of results."""
 
 SESSION_RESULT = struct.Struct(">QI")
 """The ``struct`` format of the header that precedes each stored result of a client's command.
@@ -156,11 +137,8 @@ lease.
 """
 
 PREPARED_ROW = struct.Struct(">Q")
-"""The layout of the header of a stored prepared transaction. Its only field is the timestamp (ms)
-of the Raft log entry that acquired the transaction's locks.
-
-The ``Prepare`` message follows the header. If the transaction increments a key, the stored message
-contains a put of the resulting number instead.
+"""A prepared row's header: the stamp of the entry that acquired the locks. The ``Prepare`` message
+follows, with each increment replaced by a put of its result.
 """
 
 DECIDED_KEY = struct.Struct(">Q16s")
@@ -169,11 +147,8 @@ id. The earliest deadline therefore sorts first.
 """
 
 DECIDED_ROW = struct.Struct(">BQI")
-"""The layout of the header of a stored transaction outcome.
-
-The fields are the outcome (commit or abort), the time of the decision (ms), and the id of the Raft
-group that decides the transaction. After the header come the ids of the groups that have not yet
-confirmed the outcome, each packed with ``PARTICIPANT``.
+"""A decided row's header: outcome, stamp and primary. The groups that have not confirmed the
+outcome follow, each packed with ``PARTICIPANT``.
 """
 
 PARTICIPANT = struct.Struct(">I")

@@ -91,10 +91,8 @@ class Budget:
         return True
 
     def spent(self, config: Config) -> int:
-        """Return the amount of work that a command or query has done so far. Each key that it
-        processed counts as 1, and so does each item in its response.
-
-        `config` must be the configuration that this object was created with.
+        """Return the keys processed plus the items returned so far. `config` must be the one that
+        created this budget.
         """
         keys = config.range_keys_max - self.keys_left
         return keys + config.scan_page_keys_max - self.items_left

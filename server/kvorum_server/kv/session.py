@@ -102,10 +102,8 @@ class Session:
         self.results: dict[int, bytes] = {}
         self.result_bytes = 0
         self.rows: deque[tuple[int, int]] = deque()
-        """The storage rows that hold this session's results, oldest first.
-
-        Each item is (index of the Raft log entry that wrote the row, highest sequence number in the
-        row). The sequence number is 0 if the row holds no results.
+        """The (entry index, highest sequence number or 0) of each row with results, oldest
+        first.
         """
         self.fresh: list[int] = []
         """The sequence numbers of this session's newly cached results, which are not yet written to
@@ -141,12 +139,10 @@ class Session:
 
 
 class SessionTable:
-    """The client sessions of a Raft group, which cache results so that a retry is not applied
-    twice. A session is not tied to a connection, so its client may connect through any node.
+    """A group's sessions. A session is not tied to a connection or node.
 
-    Call ``begin_entry`` before applying a Raft log entry, and ``finish_entry`` afterwards. In
-    between, ``check_sequence`` detects a retried command, and ``keep`` caches a new command's
-    result.
+    Call ``begin_entry`` and ``finish_entry`` around each entry, and ``check_sequence`` and ``keep``
+    around each command.
     """
 
     __slots__ = (
@@ -189,15 +185,11 @@ class SessionTable:
     # --- One entry ---
 
     def begin_entry(self, index: int, stamp: int) -> None:
-        """Prepare to apply the log entry with the index `index` and the timestamp `stamp`, and
-        delete a limited number of expired sessions.
+        """Prepare to apply an entry, and delete a limited number of expired sessions.
 
-        A session expires when it has been unused for ``session_idle_ms``. From then on, its
-        commands are rejected, even if the session is not deleted yet.
-
-        All replicas must delete the same sessions. Expiry therefore depends only on `stamp` and on
-        stored data. Sessions are deleted in the order of the last log entry that used them, and
-        then by id.
+        A session rejects commands after ``session_idle_ms`` without use, even before it is deleted.
+        All replicas must delete the same sessions, so expiry depends only on `stamp` and stored
+        data, in the order of last use and then of id.
         """
         assert not self._touched, "the previous entry is not finished"
         self._index = index
@@ -230,11 +222,8 @@ class SessionTable:
     def check_sequence(
         self, session: Session, sequence: int, acknowledged_below: int
     ) -> bytes | None:
-        """Check the sequence number of a command in a client session. Return None if the command
-        should run, or its cached result if it is a retry. Return an encoded error if `sequence` is
-        out of range or the session's result cache is full.
-
-        After None, the caller applies the command and passes its result to ``Session.keep``.
+        """Return the stored result of a retry, or an encoded error if `sequence` is out of range or
+        the session is full. After None, the caller applies the command and calls ``Session.keep``.
         """
         if acknowledged_below > session.acknowledged_below:
             session.acknowledge(acknowledged_below)
@@ -299,12 +288,8 @@ class SessionTable:
         return self._stamp - session.last_stamp > self._idle_ms
 
     def _write(self, session: Session) -> None:
-        """Store the results that the current log entry added to the client session `session` in a
-        new storage row. Delete older rows that are no longer needed because the client has
-        acknowledged their results.
-
-        A row is written even if there are no new results, because it records when the session was
-        last used.
+        """Write a row with the current entry's results, and delete the acknowledged rows. A row
+        without results still records the session's last use.
         """
         assert session.last_index < self._index, "one row per session and entry"
         results = session.results

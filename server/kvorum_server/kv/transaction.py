@@ -149,13 +149,10 @@ class Transactions:
     # --- As a participant ---
 
     def prepare(self, prepare: Prepare, result: Result, budget: Budget) -> None:
-        """Validate and lock a transaction's keys in this Raft group, and store its pending writes.
+        """Validate and lock a transaction's keys in this group, and store its intents.
 
-        Raise Rejection if a key that was read has changed (CONFLICT), if a key is locked (LOCKED),
-        or if an increment fails.
-
-        The client must send `prepare` in a session, which filters out duplicate requests. Otherwise
-        a late duplicate could prepare a finished transaction again.
+        Raise Rejection for a conflict, a locked key or a failed increment. `prepare` must be sent
+        in a session, or a late duplicate could prepare a finished transaction again.
         """
         identity = prepare.transaction
         if identity.primary == self._group and not prepare.participants:
@@ -208,12 +205,8 @@ class Transactions:
         )
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Check that a transaction can commit in this Raft group, and return the writes to apply
-        when it does. `part` holds the transaction's reads and writes in this group. Increments are
-        converted to puts of their results.
-
-        Raise Rejection if the transaction cannot commit now, for example because a key has changed
-        since the transaction read it.
+        """Return the writes of `part`, with increments converted to puts. Raise Rejection if the
+        transaction cannot commit now.
         """
         # The leader sets `must_yield` if an older request is waiting for the same keys.
         if self.must_yield:
@@ -318,15 +311,11 @@ class Transactions:
     # --- As the primary ---
 
     def decide(self, decide: Decide, result: Result, budget: Budget) -> None:
-        """Commit or abort a transaction in the Raft group that decides its outcome. Before
-        requesting a commit, the client must have prepared the transaction in all other
-        participating groups.
+        """Commit or abort a transaction in its primary. A commit requires all other groups to have
+        prepared.
 
-        Raise Rejection if the commit fails, for example because of a conflict or because the
-        transaction's deadline has passed. The transaction is then permanently aborted.
-
-        Outcomes are stored only for a limited time. A command that arrives after that time gets an
-        error that reports an unknown outcome.
+        Raise Rejection if the commit fails, which aborts the transaction permanently. After the
+        retention period, the error reports an unknown outcome.
         """
         identity = decide.transaction
         self._check_primary(identity)
@@ -401,17 +390,11 @@ class Transactions:
         return COMMITTED
 
     def recover(self, recover: Recover, result: Result, _: Budget) -> None:
-        """Apply a ``Recover`` command, which queries whether a transaction across several
-        partitions has committed or aborted. Write the outcome to `result`: PENDING if the
-        transaction may still commit, or FORGOTTEN if this partition has no record from which to
-        determine it.
+        """Write a transaction's outcome to `result`: PENDING if it may still commit, or FORGOTTEN
+        if this group cannot determine it.
 
-        Any participating partition can be queried, because in three-phase commit any of them may
-        know the outcome.
-
-        The query goes through the Raft log although it looks like a read. The timestamp of its log
-        entry advances the partition's clock, which determines whether the transaction has timed
-        out.
+        Any participant can be queried, because in three-phase commit any may know the outcome. This
+        is a command because its entry advances the log time, which decides timeouts.
         """
         identity = recover.transaction
         if self.level < 2:
@@ -445,11 +428,8 @@ class Transactions:
         return ABORTED if self.stamp <= identity.not_after + retention else FORGOTTEN
 
     def _deadline_is_too_far(self, identity: TransactionId) -> bool:
-        """Return whether the deadline of the transaction with the id `identity` is more than
-        ``transaction_ms_max`` in the future.
-
-        Call this only in the Raft group that decides the transaction's outcome, because the
-        deadline refers to that group's clock.
+        """Return whether the deadline is more than ``transaction_ms_max`` in the future. Call this
+        only in the primary, because the deadline is in its log time.
         """
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
@@ -500,12 +480,10 @@ class Transactions:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int
     ) -> Iterator[DeferredRequest]:
-        """Yield the requests that this group's leader should send to other Raft groups to complete
-        unfinished transactions.
+        """Yield the requests to other groups that finish transactions without their clients.
 
-        These requests let a transaction finish without its client. The group that decided the
-        outcome notifies the other participants until all have applied it. A participant that has
-        held its locks for ``transaction_patience_ms`` also queries that group for the outcome.
+        The primary notifies the participants until all have applied the outcome. A participant
+        queries the primary after holding its locks for ``transaction_patience_ms``.
         """
         yield from self._decisions.deferred_requests(in_flight)
         patience_ms = self._config.transaction_patience_ms

@@ -18,9 +18,8 @@ from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.sweep import key_weight
 
 COMPLETE_GETS_LEVEL = 5
-"""The cluster feature level (the version of the replicated behavior) from which a txn is rejected
-if one of its single-key reads would exceed the size limits of the txn's response. At lower levels,
-that read returns no item.
+"""The feature level from which a txn is rejected if a get would exceed the response limits. Below
+it, the get returns no item.
 """
 
 _INTEGER_RELATIONS: dict[int, Callable[[int, int], bool]] = {

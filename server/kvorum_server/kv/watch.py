@@ -82,11 +82,8 @@ class GroupWatch:
 
 @dataclass(slots=True, eq=False)
 class Subscribers:
-    """A set of watches that receive identical events, and the events queued for them. They have the
-    same key range and options, and are at the same point in the event history.
-
-    Their events are encoded and batched only once. Each watch adds only its id, so ten thousand
-    watches on one range cost little more than one.
+    """Watches with the same range, options and position, and the events queued for them. The events
+    are encoded once, so ten thousand such watches cost little more than one.
     """
 
     watch_filter: WatchFilter
@@ -105,11 +102,8 @@ class Subscribers:
 
 
 class WatchGroup:
-    """A set of watches that all need the same event next, so they can read the event history
-    together.
-
-    ``position`` identifies that event as (revision, index within the revision). The event may not
-    exist yet, for example if a watch starts at a future revision.
+    """Watches that need the same event next. ``position`` is its (revision, index), and may be in
+    the future.
     """
 
     __slots__ = ("_index", "_queued", "_subscribers", "count", "position")
@@ -278,11 +272,8 @@ class GroupWatches:
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:
-        """Stop delivering events to the watches that have fallen too far behind, and return those
-        watches so that the caller can end them with an error.
-
-        `changes` is the partition's history of key changes. A watch is too far behind if compaction
-        has already deleted a part of that history that the watch has not received.
+        """Remove and return the watches whose next events are compacted, for the caller to end
+        them.
         """
         ended: list[GroupWatch] = []
         count = bisect_left(self._positions, (changes.oldest_revision, 0))
@@ -294,12 +285,10 @@ class GroupWatches:
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:
-        """Read events from `changes`, and queue them for the active watches that still need them.
-        The caller collects the queued events with ``take_queued``.
+        """Queue events from `changes` for ``take_queued``, and return the remaining `effort`.
 
-        `effort` is a work budget, in which reading one event costs 1 and queuing it costs extra.
-        Stop when the budget is used up; the next call continues from there. Return the remaining
-        budget.
+        Reading an event costs 1, and queuing it costs extra. The next call continues where this one
+        stopped.
         """
         # Spend half of the effort on the watches that are furthest ahead, so that a slow catch-up
         # never delays them. Spend the rest on those furthest behind. When they reach the position
@@ -325,12 +314,8 @@ class GroupWatches:
         reserve: int,
         time_slice: TimeSlice,
     ) -> int:
-        """Read events from the history `changes`, and queue them for the set of watches
-        `watch_group`.
-
-        `effort` is a work budget, and each event uses some of it. Stop when no events are left or
-        the budget has dropped to `reserve`, the part that the caller keeps for other watches.
-        Return the remaining budget.
+        """Queue events for `watch_group` until none are left or `effort` has dropped to `reserve`,
+        the share of other watches. Return the remaining effort.
         """
         self._remove(watch_group)
         position = changes.next_position
@@ -352,21 +337,15 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the lowest event history position among the active watches that are not behind
-        ``watch_group.position``, or ``NO_POSITION`` if there is none.
-
-        The watches in `watch_group` do not count: the caller must already have removed that set
-        from ``self._watch_groups``.
+        """Return the lowest position that is not behind `watch_group`, or ``NO_POSITION``. The
+        caller must have removed `watch_group` from ``self._watch_groups``.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NO_POSITION
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """Advance the set of watches `watch_group` to `position` in the event history, and merge it
-        with every other set that it reaches or passes. Return the merged set, which is at
-        `position`.
-
-        The caller must already have queued the events before `position` for all these watches.
+        """Advance `watch_group` to `position`, and return it merged with every group that it
+        reaches or passes. Their earlier events must have been queued.
         """
         while (merge_position := self._next_position(watch_group)) <= position:
             other = self._watch_groups[merge_position]

@@ -1,13 +1,8 @@
-"""Authenticates and authorizes requests.
+"""Authenticates and authorizes requests against the node's replica of the catalog.
 
-Users and permissions are stored in the *catalog*, the Raft group that holds the cluster's metadata.
-Every node has a replica of the catalog, and checks commands, queries and watches against that local
-replica.
-
-A replica that has lost contact with the catalog's leader may not learn that a permission was
-revoked. If auth is enabled, the node therefore rejects requests after ``STALE_MS_MAX`` without
-contact. It still serves stale reads of groups that have not changed since then: they return only
-data that the user could already read from this node.
+An isolated replica may miss a revocation. With auth enabled, the node therefore rejects requests
+after ``STALE_MS_MAX`` without contact to the catalog's leader. It still serves stale reads of
+groups that have not changed since then, which reveal only data that the user could already read.
 """
 
 from collections.abc import Mapping
@@ -65,11 +60,8 @@ UNLIMITED = Permissions.of([RESCUE_ROLE])
 
 
 class Access:
-    """Authenticates and authorizes requests on one node, using the node's copy of the cluster's
-    users and roles.
-
-    `requires_tls` is true if the node accepts only TLS connections. Such a node rejects requests
-    until it has learned whether auth is enabled.
+    """One node's access checks. With `requires_tls`, requests are rejected until the node has
+    learned whether auth is enabled.
     """
 
     def __init__(
@@ -161,11 +153,8 @@ class Access:
     def identify(
         self, name: str, token: str, *, allow_expired: bool = False
     ) -> Identity | Error | None:
-        """Authenticate a client and return its Identity, or an Error on failure. Return None if
-        auth is disabled.
-
-        `token` is the client's login token, and `name` is the user name in its TLS certificate. If
-        the client has both, the token determines the user.
+        """Authenticate a client by its `token`, or else by the `name` in its certificate. Return
+        None if auth is disabled.
         """
         accounts = self._accounts
         if accounts is None or not accounts.enabled:
@@ -218,11 +207,8 @@ class Access:
         return not is_present and any(one.name == name for one in roster.removed.values())
 
     def token_end(self, token: str) -> int | Error | None:
-        """Return when the login token `token` expires, in milliseconds on the clock that timestamps
-        Raft log entries (not Unix time).
-
-        Return an Error if the token is invalid. Return None if auth is disabled or the client has
-        not logged in.
+        """Return the log time at which `token` expires, or an Error if it is invalid. Return None
+        if auth is disabled or the client has not logged in.
         """
         accounts = self._accounts
         # A client that has not logged in sends either nothing or its user name in place of a token.
@@ -278,11 +264,8 @@ class Access:
     def permissions(
         self, identity: Identity | None, *, allow_stale: bool = False
     ) -> Permissions | Error:
-        """Return the permissions of the user `identity`, or an Error if the user must be denied all
-        access.
-
-        An Error is also returned if this node's copy of the users and roles may be stale. Set
-        `allow_stale` to use a stale copy anyway.
+        """Return the user's permissions, or an Error if all access is denied. Unless `allow_stale`,
+        a possibly stale catalog is an Error too.
         """
         accounts = self._accounts
         has_lost_accounts = accounts is None and self._fresh_at is not None
@@ -330,11 +313,8 @@ class Access:
     def authorizer(
         self, request: Proposed | Queried, replica: Replica
     ) -> Authorizer | Error | None:
-        """Return an Authorizer that checks a client's permissions for `request`, a batch of
-        commands or queries for `replica`. Return None if auth is disabled.
-
-        Return an Error instead if the whole batch must be rejected, for example because the client
-        is not logged in.
+        """Return an Authorizer for `request`, an Error that rejects the whole batch, or None if
+        auth is disabled.
         """
         if not self.is_enforced:
             return None

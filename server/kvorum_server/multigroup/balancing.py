@@ -1,14 +1,10 @@
 """Spreads replicas and leaders evenly across the nodes.
 
-The *catalog* is the Raft group that stores the cluster's metadata. It lists the nodes that should
-hold each partition. The first voter in that list is the partition's *preferred leader*.
+With several partitions, the catalog's leader plans moves (see ``placement/planner.py``), and each
+partition's leader transfers leadership to the *preferred leader*, the first voter of its placement.
 
-With several partitions, the catalog's leader plans replica moves every few ticks (see
-``placement/planner.py``). The leader of each partition transfers leadership to the preferred
-leader.
-
-With a single partition, the partition's leader should also lead the catalog, so that only one node
-of an idle cluster sends heartbeats.
+With one partition, its leader should also lead the catalog, so that only one node of an idle
+cluster sends heartbeats.
 """
 
 from collections.abc import Collection
@@ -69,11 +65,8 @@ class Balancing:
     def plan(
         self, replica: Replica, catalog: CatalogMachine, bootstrap: Bootstrap
     ) -> list[Submission]:
-        """Return commands that rebalance the cluster by moving replicas or leaders between nodes.
-        The caller must propose these commands.
-
-        Called every few ticks on the leader of the catalog (the Raft group that stores the
-        cluster's metadata). `replica` is this node's replica of that group.
+        """Return the rebalancing commands to propose. Called every few ticks with the catalog's
+        leader as `replica`.
         """
         roster = catalog.roster
         connected = set(reachable(replica, self._peers).values())

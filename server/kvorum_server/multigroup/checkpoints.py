@@ -161,11 +161,8 @@ class Checkpoints:
         self.after_flush(lambda outbox: self._saved(noted, outbox))
 
     def _saved(self, noted: Mapping[GroupId, tuple[int, int]], outbox: Outbox) -> None:
-        """Record in the write-ahead log that the applied state is now flushed to disk, then compact
-        the Raft logs.
-
-        `noted` maps each Raft group to its replica's (storage key prefix, applied index) at the
-        start of the flush.
+        """Record the checkpoint and compact the logs. `noted` has each group's (space, applied
+        index) at the start of the flush.
         """
         self._wanted = False
         self.finished += 1
@@ -189,10 +186,8 @@ class Checkpoints:
             replica.compact_log(index, bytes_max, outbox)
 
     def begin(self) -> int | None:
-        """If a flush of the storage engine is needed and none is running, mark one as running and
-        return a new id for it. Otherwise return None.
-
-        The caller must perform the flush, and then pass the id to :meth:`done`.
+        """Return the id of a new flush if one is needed and none is running. The caller flushes and
+        then calls :meth:`done`.
         """
         if self._in_flight is not None or not self._waiting:
             return None

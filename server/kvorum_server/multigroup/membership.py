@@ -1,15 +1,8 @@
 """Carries out membership changes on one node.
 
-The *catalog* is the Raft group that stores the cluster's metadata, including the desired members of
-every group. Each group's own log holds its actual members. This module does not choose the desired
-members. It has three tasks:
-
-- Change the actual members of each group that this node leads to the desired ones.
-- Report the actual members of those groups to the catalog.
-- Delete this node's replicas that have been removed from their groups.
-
-Updates for the catalog are sent to its leader (see ``group_requests.py``). They are retried until
-the catalog shows their effect.
+The node moves the configuration of each group that it leads towards the catalog's placement,
+reports the result, and deletes its removed replicas. Reports go to the catalog's leader (see
+``group_requests.py``), and are retried until the catalog shows their effect.
 """
 
 from collections.abc import Collection, Sequence
@@ -61,11 +54,10 @@ ORPHAN_TIMEOUTS = 30
 """Election timeouts without leader contact after which a learner assumes that it was removed."""
 
 REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
-"""The number of ticks between checks that all of a node's Raft groups have their desired members.
-Each check also resends any updates that are still missing from the cluster's metadata.
+"""The ticks between checks of all groups, which also resend missing reports.
 
-``IDLE_REPORT_TICKS`` applies while the node leads no group and the metadata is unchanged. A group
-with a membership change in progress is checked at every tick.
+``IDLE_REPORT_TICKS`` applies while the node leads no group and the catalog is unchanged. A group
+with a change in progress is checked at every tick.
 """
 
 TOKEN_KEY_BYTES = 32
@@ -134,11 +126,8 @@ class MembershipManager:
     # --- Every tick ---
 
     def tick(self, outbox: Outbox) -> list[Replica]:
-        """Check whether this node's Raft groups have their desired members, and propose membership
-        changes where needed. Return the replicas that were checked.
-
-        All groups are checked every few ticks. In between, only new groups and groups with an
-        unfinished membership change are checked.
+        """Propose the membership changes that are due, and return the checked replicas. Between the
+        periodic checks, only new groups and those with a change in progress are checked.
         """
         self._ticks += 1
         checks_all_groups = self._ticks >= self._next_check_at()
@@ -279,12 +268,9 @@ class MembershipManager:
         return None if leader == self._identity else leader
 
     def _notify_removed(self, replica: Replica, before: Configuration, outbox: Outbox) -> None:
-        """Send a ReplicaRemoved message to each replica that the latest membership change removed
-        from a Raft group. `replica` is the group's leader, and `before` is the configuration before
-        the change.
+        """Send ReplicaRemoved to each replica of `before` that the leader `replica` has removed.
 
-        A voter would find out by requesting votes, but a learner sends no requests and would wait
-        for a leader forever.
+        A voter would find out by requesting votes, but a learner would wait forever.
         """
         for member in before.members:
             gone = member.replica
@@ -425,14 +411,11 @@ class MembershipManager:
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create and return an empty learner replica on this node, when a Raft leader first sends a
-        message to that replica's id.
+        """Create an empty learner for a leader's first message to it, after deleting any older
+        replica of the group. All replicas except those of a new cluster are created here.
 
-        The message in `envelope` must be an append request, a heartbeat or a snapshot chunk. Return
-        None for any other message, or if this node is not in a cluster yet.
-
-        If this node still has an older replica of the same group, the older replica is deleted
-        first. All replicas are created by this method, except those of a new cluster.
+        Return None unless `envelope` holds an append, a heartbeat or a snapshot chunk, and this
+        node is in a cluster.
         """
         if self._replicas.bootstrap is None:
             return None
@@ -467,11 +450,8 @@ class MembershipManager:
     # --- Admission checks ---
 
     def auth_obstacle(self) -> str | None:
-        """Return an error message if authentication cannot be enabled now, or None otherwise. Call
-        this on the leader of the Raft group that stores the cluster's metadata.
-
-        Authentication can be enabled only if this node accepts nothing but TLS connections and is
-        connected to every other member.
+        """On the catalog's leader, return why auth cannot be enabled, or None. This node must
+        accept only TLS and be connected to every other member.
         """
         config, catalog = self._config, self._directory.catalog
         if not config.tls_certificate:

@@ -308,11 +308,8 @@ class ReplicaManager:
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
-        """Apply committed log entries to the state machines of the replicas that have pending work.
-        Return the replicas that applied any entries.
-
-        Some entries may be left for a later call, for example if the node has messages to send
-        first.
+        """Apply committed entries, and return the replicas that applied any. Some may be left for a
+        later turn, for example to send messages first.
         """
         # Applying a large entry takes milliseconds, so let the node send its messages and write its
         # log records first. A follower also waits until its own log write is durable, because the
@@ -684,11 +681,8 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether the no-op entries that this node requested at the start of its shutdown are on
-        its disk.
-
-        The node waits for these entries before it exits, because their timestamps are needed to
-        restore the remaining TTL of each lease after a restart.
+        """Whether the no-ops requested at shutdown are on this node's disk. Their timestamps
+        preserve the remaining TTLs of leases across a restart.
         """
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time

@@ -53,11 +53,8 @@ from kvorum_server.types import (
 
 
 class ReplicaRegistry:
-    """Creates, holds and removes the replicas of one node.
-
-    ``by_group`` maps each Raft group to the node's only replica of it. ``retired`` maps a group to
-    the id of its last removed replica, so that a delayed message from a leader cannot create that
-    replica again.
+    """The replicas of one node. ``retired`` has each group's last removed replica id, so that a
+    delayed message cannot create that replica again.
     """
 
     def __init__(
@@ -112,12 +109,10 @@ class ReplicaRegistry:
         self.config = with_cluster_settings(self.config, bootstrap)
 
     def add(self, recovered: RecoveredReplica) -> Replica:
-        """Create a replica from `recovered`, the data read from the write-ahead log at startup.
-        Register the replica and return it.
+        """Create and register a replica from the log's contents at startup.
 
-        Raise StateDamaged if the replica's state machine is older than its last recorded
-        checkpoint. Raise WalDamage if the state machine has applied an entry that is missing from
-        the log.
+        Raise StateDamaged if its state is older than its checkpoint, and WalDamage if it has
+        applied an entry that the log lacks.
         """
         assert self.bootstrap is not None
         group = recovered.group
@@ -178,11 +173,8 @@ class ReplicaRegistry:
     def create(
         self, group: GroupId, replica: ReplicaId, configuration: Configuration, outbox: Outbox
     ) -> Replica:
-        """Create an empty replica of `group` on this node, with the id `replica` and the initial
-        members in `configuration`.
-
-        The node must not have a replica of `group` yet. The id must be higher than that of any
-        replica of `group` that was removed from this node.
+        """Create an empty replica. The node must not have one of `group`, and the id `replica` must
+        exceed all that it has removed.
         """
         assert group not in self.by_group, "the node already has a replica of this group"
         assert replica > self.retired.get(group, 0), "a removed replica never comes back"
@@ -290,11 +282,8 @@ class ReplicaRegistry:
         return self._last_transfer
 
     def _new_space(self) -> int:
-        """Return an unused space number. A space is the storage key prefix under which one
-        replica's data is stored. Numbers are never reused while the node runs.
-
-        The caller must record in the write-ahead log which replica uses the space. Otherwise any
-        data written to the space is deleted at the next startup.
+        """Return a space that this process has never used. The caller must record its owner in the
+        write-ahead log, or the next startup deletes its rows.
         """
         self._last_space += 1
         return self._last_space

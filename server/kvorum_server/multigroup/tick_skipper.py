@@ -68,11 +68,8 @@ class TickSkipper:
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Mark the node as busy if a log write is in flight or a replica in `active` has work to
-        do. A busy node runs every periodic timer tick, whereas an idle node skips ticks.
-
-        Call this after the node has processed a batch of events. `active` holds the replicas that
-        handled those events.
+        """Mark the node as busy, so that it skips no ticks, if a log write is in flight or one of
+        the turn's `active` replicas has work.
         """
         if self._writes:
             self._is_idle = False

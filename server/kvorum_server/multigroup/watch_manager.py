@@ -61,13 +61,10 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return the progress of this connection's watches on the Raft group `group`.
+        """Return (position, watch id): this connection's watches on `group`, up to that id, have
+        received all events before the position, which is at most `end`.
 
-        The result is (position, watch id), where a position is (revision, index within the
-        revision). Every watch up to and including that id has received all its events before that
-        position. Newer watches are left out if they were created after the position.
-
-        `end` is the position after the group's newest event, and is the highest possible result.
+        Watches that were created after the position are left out.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [
@@ -84,13 +81,8 @@ class ConnectionWatches:
 
 
 class WatchManager:
-    """Creates, serves and cancels all client watches on one node.
-
-    `replicas` maps each Raft group to this node's replica. The mapping is not copied, so later
-    changes to it are visible here.
-
-    Both leaders and followers serve watches. They read the events from their applied data, whether
-    that came from the log or from a snapshot.
+    """The client watches of one node, served from the applied state of leaders and followers alike.
+    `replicas` is not copied, so later changes are visible.
     """
 
     def __init__(
@@ -332,11 +324,9 @@ class WatchManager:
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
     def _is_isolated(self, group: GroupId, now: int) -> bool:
-        """Return whether more than ``watch_silence_ms_max`` has passed since this node's replica of
-        `group` was last known to be up to date with its leader.
-
-        Watches on such a replica must move to another node. If they stayed, their clients would
-        receive no events and wrongly conclude that no keys have changed.
+        """Return whether the replica was last known to be current more than
+        ``watch_silence_ms_max`` ago. Its watches must then move, or their clients would conclude
+        that nothing has changed.
         """
         silence_ms = self._config.watch_silence_ms_max
         elapsed = now - self._fresh_at.setdefault(group, now)
@@ -393,12 +383,8 @@ class WatchManager:
     # --- Progress notifications ---
 
     def _send_progress(self, now: int, outbox: Outbox) -> None:
-        """Send the watch progress notifications that are due. A notification reports the revision
-        up to which a connection's watches on one Raft group have received all events.
-
-        A notification becomes due periodically, after a watch is created, after a compaction, and
-        when the client requests one. If the connection has ``reports_progress`` set, a notification
-        is also due after each batch of events.
+        """Send the due progress notifications: periodically, after a new watch or a compaction, on
+        request, and with ``reports_progress`` after each batch of events.
         """
         if now >= self._progress_due_at:
             self._progress_due_at = now + self._config.watch_progress_interval_ms

@@ -59,11 +59,8 @@ class LocalMember:
     # --- Startup ---
 
     def follow(self, initial_cluster: InitialCluster | None, joins: tuple[str, ...]) -> bool:
-        """Store the result of DNS discovery, and return whether it differs from the previous
-        result.
-
-        `initial_cluster` lists the nodes that will form a new cluster. `joins` holds the addresses
-        through which this node can join an existing cluster.
+        """Store the result of DNS discovery: the nodes of a new cluster, or the addresses of an
+        existing one. Return whether it has changed.
         """
         before = self._initial_cluster, self.joins
         self._initial_cluster, self.joins = initial_cluster, joins
@@ -149,11 +146,8 @@ class LocalMember:
         return known or named.get(config.name, configured)
 
     def contacts(self, connected: int) -> list[Contact]:
-        """Return the nodes to connect to. These are normally the members in the cluster's metadata.
-        A member that may have moved appears once for each possible address.
-
-        `connected` is the number of peers connected now. If they are too few for a majority, the
-        addresses in the server options are included too.
+        """Return the members to connect to, once for each possible address. If the `connected`
+        peers are too few for a majority, include the addresses in the options.
         """
         manager, bootstrap = self._manager, self._manager.bootstrap
         known = manager.directory.contacts()
@@ -188,11 +182,8 @@ class LocalMember:
         ]
 
     def _swapped_contacts(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
-        """Return extra peer addresses to try, in case this node has swapped addresses with another
-        member. If a member's stored address is now this node's listen address, that member is tried
-        at this node's old address.
-
-        `known` holds the members' stored addresses.
+        """Return this node's old address as a contact for any `known` member whose stored address
+        this node now listens on, in case the two have swapped.
         """
         own = next((one.address for one in known if one.identity == self._manager.identity), "")
         listen_address = self._config.listen
@@ -209,10 +200,8 @@ class LocalMember:
         return moved_members(self._initial_cluster, self._manager.bootstrap)
 
     def address(self) -> str:
-        """Return the address at which other members should connect to this node, or an empty string
-        if this node is not in the cluster's member list.
-
-        If this node has moved, the result can differ from the address in that list.
+        """Return this node's current address for peers, which may differ from the stored one, or ""
+        if it is not a member.
         """
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         return address_of_member(self._config, self._moved, known) if known else ""
@@ -228,12 +217,8 @@ class LocalMember:
         return named is not None and self._config.name == named.bootstrapper
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Create and return the record of a new cluster's initial members and settings.
-
-        Return None unless this node is listed first in ``initial_cluster`` and all other listed
-        nodes have connected. Also return None if an earlier call has already created the record.
-
-        `fresh` has the handshakes of the connected nodes that belong to no cluster yet.
+        """Create the bootstrap record once, if this node is first in ``initial_cluster`` and all
+        others are in `fresh`, the handshakes of nodes without a cluster. Otherwise return None.
         """
         if self._initial_cluster is None or not self._is_bootstrapper or self._has_made_bootstrap:
             return None

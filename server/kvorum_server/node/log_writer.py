@@ -19,10 +19,8 @@ from kvorum_server.storage.wal import WriteAheadLog
 
 
 class LogWriter:
-    """Writes the records of a node's replicas to the write-ahead log.
-
-    The callback `sync` starts a disk sync. It takes a function to call when the sync completes. The
-    callback `appended` is called with the sequence number of the newest write that is durable.
+    """Writes records to the write-ahead log. `sync` starts a sync and calls its argument on
+    completion. `appended` receives the sequence number of the newest durable write.
     """
 
     def __init__(
@@ -65,12 +63,7 @@ class LogWriter:
             action()
 
     def tick(self, now: float) -> None:
-        """Do the periodic work of the write-ahead log. Retry appends that failed because the disk
-        was full. If the log is idle, append a record of how far the log has been synced to disk.
-
-        That record (a *claim*) lets recovery distinguish an interrupted write from corruption of
-        acknowledged data.
-        """
+        """Retry the appends that found the disk full, or append a claim if the log is idle."""
         if self._was_busy:
             self._was_busy, self._busy_at = False, now
         if self._is_syncing:

@@ -80,10 +80,8 @@ from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from kvorum_server.types import NodeId
 
 DIRECTORY_SECONDS = 0.9
-"""The minimum number of seconds between two checks that the data directory has not been deleted,
-moved or mounted over.
-
-The value is just under 1, so that the check runs each time an idle node wakes up (once per second).
+"""The minimum time between checks that the data directory is still in place. It is just under 1, so
+that each wake-up of an idle node runs the check.
 """
 
 HEALTH_SECONDS = 0.15

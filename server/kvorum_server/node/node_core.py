@@ -118,11 +118,8 @@ class Driver(Protocol):
 
 
 class NodeCore:
-    """Connects a node's replicas to its write-ahead log and to the network streams of its peers and
-    clients.
-
-    Create it after opening the write-ahead log and the storage engine. The `now` argument of its
-    methods is monotonic time in seconds.
+    """Connects a node's replicas to its open log and engine, and to its peers and clients. `now` is
+    always monotonic time in seconds.
     """
 
     def __init__(
@@ -226,11 +223,8 @@ class NodeCore:
         return len(self._inbox) >= self.config.inbox_events_max
 
     def turn(self, now: float, waited: float = 0.0, wall_us: int = 0) -> Effects:
-        """Process this node's queued events, such as peer messages and client requests. Return the
-        resulting messages and disk writes, which the caller must pass to :meth:`perform_effects`.
-
-        `now` is the monotonic time in seconds. `waited` is the number of seconds since this call
-        was scheduled. `wall_us` is the Unix time in microseconds.
+        """Process the queued events, and return the effects for :meth:`perform_effects`. `waited`
+        is the seconds since the turn was scheduled, and `wall_us` the Unix time.
         """
         self._turn_is_due = False
         self._count_skipped_ticks(now)
@@ -241,10 +235,8 @@ class NodeCore:
         return effects
 
     def perform_effects(self, effects: Effects) -> Iterator[str]:
-        """Send the peer messages and client replies that the replicas have produced (`effects`),
-        and start their disk writes.
-
-        The order of the steps is safe even if the node crashes between any two.
+        """Send the messages and replies, and start the disk writes, in an order that is safe if the
+        node crashes between any two steps.
 
         Yield the name of each step before it runs, so that the simulator can crash the node there.
         """
@@ -342,10 +334,8 @@ class NodeCore:
         self._wake_when_due()
 
     def _is_due(self, every: int) -> bool:
-        """Return whether a periodic task is due. `every` is the task's interval in timer ticks.
-
-        The task is due if the tick count has reached a multiple of that interval since the last run
-        of the periodic checks.
+        """Return whether the tick count has reached a multiple of `every` since the last periodic
+        checks.
         """
         return self._ticks // every != self._checked_at // every
 

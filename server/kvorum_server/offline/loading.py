@@ -55,13 +55,8 @@ class RestoreError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RestoredGroup:
-    """A Raft group that is being restored from a backup.
-
-    ``replica`` is the id of the group's replica on this node, or None if there is none. ``space``
-    is the number that prefixes the group's keys in the storage engine.
-
-    ``meta`` holds the log index, term and revision at which the restored group starts. It is None
-    until the backup is loaded, and stays None for the group that stores the cluster's metadata.
+    """A group that is being restored. ``replica`` is None if this node has none. ``meta`` is None
+    until the backup is loaded, and always for the catalog.
     """
 
     configuration: Configuration
@@ -221,11 +216,8 @@ class BackupLoader:
     def _spread(
         self, old_group: GroupId, items: Iterable[BackupItem]
     ) -> dict[GroupId, list[BackupItem]]:
-        """Return the backup's key-value `items` as a mapping from partition to items. Each item
-        goes to the partition that owns its key in the restored cluster.
-
-        If the restored cluster and the backup have different numbers of partitions, each item that
-        has a lease gets a new lease id.
+        """Return `items` by their partition in the restored cluster. If the number of partitions
+        changes, they get new lease ids.
         """
         if self._has_same_partitions:
             return {old_group: list(items)}

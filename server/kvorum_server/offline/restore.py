@@ -1,12 +1,8 @@
 """``kvorum-server restore``: creates the data directory of a new cluster's node from a backup.
 
-Each node restores independently, without a network, from the same file and options. Everything that
-the nodes must agree on is therefore derived from these inputs. The cluster id and node identities
-are hashes of the file's checksum, the initial cluster, the options and ``--token``.
-
-``--token`` is a unique name that the operator must choose for each restore. Nodes that were
-restored with different tokens get different cluster ids, and therefore reject each other. Nodes
-also reject each other if they were restored with different options by mistake.
+Each node restores without a network, so the cluster id and node identities are hashes of the file's
+checksum, the initial cluster, the options and ``--token``, which must be unique for each restore.
+Nodes that were restored with different inputs reject each other.
 """
 
 import argparse
@@ -86,11 +82,8 @@ class Restore:
     with_users: bool = True
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
-        """Return a hash of `size_bytes` bytes for use as the id of the restored cluster or of one
-        of its nodes. `purpose` names the id to derive, for example "node n1".
-
-        The hash covers the backup's `checksum` and the restore options. All nodes that restore the
-        same backup with the same options therefore derive the same ids.
+        """Return the id for `purpose`, such as "node n1", as a hash of `checksum` and the
+        options.
         """
         digest = hashlib.blake2b(digest_size=size_bytes, person=b"kvorum restore")
         numbers = f"{self.replicas} {self.revision_bump} {self.partitions or 0} {self.write_quorum}"
@@ -109,12 +102,7 @@ class Restore:
         return int.from_bytes(self.derive(f"node {name}", checksum, IDENTITY_BYTES), "big") or 1
 
     def bootstrap(self, header: BackupHeader, checksum: bytes) -> Bootstrap:
-        """Return the Bootstrap protobuf message for a cluster that is being restored from a backup.
-        The message lists the cluster's initial members and settings.
-
-        `header` and `checksum` come from the backup file. Raise ConfigError if the restore options
-        are invalid.
-        """
+        """Return the restored cluster's bootstrap record. Raise ConfigError for invalid options."""
         names = [name for name, _ in self.cluster.members]
         return make_bootstrap(
             cluster_id=self.derive("cluster", checksum, CLUSTER_ID_BYTES),
@@ -153,11 +141,8 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _token_warning(revision_min: int) -> str:
-    """Return a warning that restoring the same backup twice can reuse fencing tokens, and how to
-    avoid that.
-
-    The warning is always shown, because a restore cannot detect earlier restores of the same file.
-    `revision_min` is the value of ``--revision-min``, or 0 if that option was not given.
+    """Return the warning that a second restore of a file can reuse fencing tokens. It is always
+    shown, because earlier restores cannot be detected.
     """
     if revision_min:
         return (
@@ -224,10 +209,8 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
 
 
 def _check_target(data: Path) -> None:
-    """Raise RestoreError if a backup cannot be restored into the directory at the path `data`. The
-    directory must be missing or empty, and must not be a mount point.
-
-    Also raise RestoreError if the temporary directory of another restore exists.
+    """Raise RestoreError unless `data` is missing or empty, is not a mount point, and has no
+    staging directory of another restore.
     """
     if data.is_mount():
         raise RestoreError(
@@ -264,11 +247,8 @@ def _check_header(header: BackupHeader, name: str) -> None:
 
 @contextlib.contextmanager
 def _staging(data: Path) -> Iterator[Path]:
-    """Yield a temporary directory in which to build the restored data directory. If the ``with``
-    block succeeds, rename the temporary directory to the final path, `data`.
-
-    The directory ``<data>.restoring`` is synced and then renamed. It is removed on failure. A crash
-    leaves it behind, under a name that no node is configured to use.
+    """Yield ``<data>.restoring``, then sync it and rename it to `data`, or remove it on failure. A
+    crash leaves it under a name that no node uses.
     """
     staging = data.with_name(data.name + STAGING_SUFFIX)
     staging.mkdir(parents=True)
@@ -295,12 +275,8 @@ def _write_log(
 ) -> None:
     """Create the write-ahead log of a restored node in `path`.
 
-    The log records the cluster's initial members and settings (`bootstrap`) and the node's
-    replicas. The restored data of each partition is recorded as an installed snapshot, at a log
-    index that the old cluster never reached (see ``kv/group_view.py``).
-
-    The catalog (the metadata group) gets no snapshot. As in any new cluster, its data is built from
-    `bootstrap`.
+    Each partition is an installed snapshot, at an index that the old cluster never reached (see
+    ``kv/group_view.py``). The catalog is built from `bootstrap`, as in any new cluster.
     """
     records: list[Record] = [BootstrapRecord(bootstrap.SerializeToString(deterministic=True))]
     for group, restored in groups.items():

@@ -163,13 +163,8 @@ class RowCheck:
         }
 
     def run(self, advanced: Callable[[int], None]) -> None:
-        """Check that every stored key-value pair of the replica is well-formed and consistent with
-        the others.
-
-        `advanced` is a progress callback. It is called periodically with the number of pairs
-        checked so far.
-
-        Raise EngineDamage if the engine cannot read a row.
+        """Check all rows, and periodically call `advanced` with their number so far. Raise
+        EngineDamage if the engine cannot read one.
         """
         self._check_meta()
         start, end = space_prefix(self._space), space_prefix(self._space + 1)
@@ -585,12 +580,8 @@ class RowCheck:
         return any(event[1:] == wanted for _, row in entry_rows for _, event in _events(row))
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
-        """Read one stored watch event, and return (key, value with its metadata) in their storage
-        encoding. Return None if there is no such event.
-
-        The events of one log entry are stored as a batch, which is split into numbered chunks.
-        `revision` selects the batch, `chunk` selects the chunk, and `offset` is the event's byte
-        offset in that chunk.
+        """Return the encoded (key, version) of the event at `chunk` and `offset` in the entry that
+        wrote `revision`, or None.
         """
         prefix = self._event_prefix
         end = table_end(self._space, Table.EVENT)
@@ -613,12 +604,8 @@ class RowCheck:
 
 
 def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
-    """Yield the watch events that are packed into the stored value `row`. Raise InvalidRow if an
-    event is truncated.
-
-    Each item is ``(offset in row, (previous, key, record))``. ``previous`` is the revision of the
-    key's previous value, or 0 if there was none. ``record`` is the key's new metadata and value, as
-    bytes.
+    """Yield ``(offset, (previous revision, key, version))`` for each event in `row`. Raise
+    InvalidRow if an event is truncated.
     """
     offset, size = EVENT_ROW.size, events_end(row)
     if size <= offset:

@@ -196,11 +196,8 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
 
 
 def _rows(fields: list[Any], optional: Any) -> Iterator[Any]:
-    """Convert a batch of heartbeats from one list per field to one tuple per heartbeat. Raise
-    MalformedFrame if the lists differ in length.
-
-    `fields` holds the lists of the required fields. `optional` is the list of one more field, which
-    older releases do not send. Its value comes last in each tuple, and is 0 if the list is empty.
+    """Yield one tuple per heartbeat from the lists in `fields`; raise MalformedFrame if their
+    lengths differ. The last value is from `optional`, or 0 if an older release omitted that list.
     """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])

@@ -62,15 +62,11 @@ def make_bootstrap(
     users: BackupUsers | None = None,
     level: int = 0,
 ) -> Bootstrap:
-    """Return the record of a new cluster's initial members and settings. `members` is an ordered
-    tuple of (name, address).
+    """Return the bootstrap record of a new cluster. `members` is an ordered tuple of (name,
+    address).
 
-    A node that is not in `zones` or `weights` has no zone and a weight of 1. `users` come from the
-    backup that the cluster is restored from, if any. `level` is the initial feature level. The
-    record also fixes the protocol, the write quorum and the ``CLUSTER_SETTINGS``.
-
-    Raises ConfigError if there are fewer nodes than `replicas`, or if the write quorum or the
-    number of partitions is invalid.
+    `zones` and `weights` default to no zone and 1. `users` come from a backup, if any. Raise
+    ConfigError for fewer nodes than `replicas`, or an invalid write quorum or number of partitions.
     """
     if partitions > UINT32_MAX:
         raise ConfigError(f"partitions is {partitions}; it must be at most {UINT32_MAX}")
@@ -131,11 +127,8 @@ def common_level(hellos: Iterable[PeerHello]) -> int:
 
 
 def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
-    """Return a copy of `config` in which the cluster-wide options (``CLUSTER_SETTINGS``) have the
-    values that the cluster was created with.
-
-    The values are read from `bootstrap`. An option that is missing from `bootstrap` gets its
-    default. All nodes must use the same values, or their replicas would diverge.
+    """Return `config` with the ``CLUSTER_SETTINGS`` of `bootstrap`, or their defaults if it lacks
+    them. Replicas with different values would diverge.
 
     >>> configured = Config(session_window=7, tick_ms=10)
     >>> effective = with_cluster_settings(configured, Bootstrap(settings={"session_window": 64}))
@@ -153,13 +146,8 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
 
 
 def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
-    """Return a warning for each cluster-wide option whose configured value does not take effect.
-
-    `config` holds this node's values, and `bootstrap` holds the values that the cluster was created
-    with. There is a warning in two cases:
-
-    - This node sets an option to a value that differs from the cluster's.
-    - The cluster's value exceeds the option's maximum, so the maximum is used instead.
+    """Return a warning for each cluster setting that this node sets differently, or that is reduced
+    to the option's maximum.
 
     >>> ignored_settings(Config(leases_max=9), Bootstrap(settings={"leases_max": 2}))
     ['leases_max is 9, but this cluster was created with 2 and cannot change it']
@@ -211,11 +199,8 @@ def choices_of(bootstrap: Bootstrap) -> dict[str, str]:
 
 
 def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, str]:
-    """Return the values of the options ``consensus`` and ``write_quorum`` in `config`, as strings
-    by option name. Omit an option that is not set.
-
-    A node accepts the cluster's value for an option that is not set. If the node bootstraps the
-    cluster (`is_bootstrapper`), its defaults count as set.
+    """Return the ``consensus`` and ``write_quorum`` options that are set, as strings by name. On
+    the bootstrapping node, defaults count as set; other nodes accept the cluster's value.
 
     >>> configured_choices(Config(write_quorum=2), is_bootstrapper=False)
     {'write_quorum': '2'}
@@ -229,14 +214,10 @@ def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, st
 
 
 def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
-    """Return the initial membership of every Raft group in a new cluster, by group id.
+    """Return each group's initial configuration, which depends only on `bootstrap`.
 
-    Group 0 stores the cluster's metadata. It has a replica on every node, but not all of these
-    replicas vote. Every other group stores one data partition on ``bootstrap.replicas`` nodes, with
-    the preferred leader listed first.
-
-    The result depends only on `bootstrap`, so all nodes compute the same result without
-    coordination.
+    The catalog is on every node, but not all of them vote. A partition is on ``bootstrap.replicas``
+    nodes, preferred leader first.
 
     >>> members = [InitialMember(identity=identity) for identity in (11, 22, 33)]
     >>> groups = initial_configurations(Bootstrap(members=members, partitions=1, replicas=2))

@@ -1,14 +1,9 @@
-"""The state machine of the *catalog*, the Raft group (group 0) that stores the cluster's metadata.
+"""The state machine of the *catalog* (group 0): members, placement, feature level, users and roles.
 
-The metadata consists of the members, the nodes assigned to each group, the feature level (the
-version of the data formats), and the users and roles. It starts with the members and settings that
-the cluster was created with. Commands from operators and nodes then change it.
+``roster.py`` and ``auth/accounts.py`` implement the changes. This module validates and applies
+commands, stores the result and serves queries.
 
-``roster.py`` and ``auth/accounts.py`` implement those changes. This module validates commands,
-applies log entries, writes the metadata to the storage engine and serves queries.
-
-All commands are idempotent, so retries need no deduplication. The catalog therefore has no client
-sessions, and rejects commands that use one.
+All commands are idempotent, so the catalog has no sessions and rejects commands that use one.
 """
 
 import math
@@ -70,19 +65,15 @@ _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
-"""The interval, in milliseconds, at which an idle cluster appends a no-op log entry to persist the
-current time. This is done only while auth is enabled, because the expiry of login tokens depends on
-the persisted time.
+"""How often an idle catalog appends an entry while auth is enabled. Token expiry depends on the
+persisted log time.
 """
 
 TOKEN_SWEEP_MS = 60_000
 """The interval at which the renewals of expired tokens are deleted."""
 
 BOOTSTRAP_FIRST_LEVEL = 5
-"""The lowest feature level (version of the data formats) that can be set as part of creating a
-cluster. If a lower level is requested, the cluster is created first, and a log entry then sets the
-level.
-"""
+"""The lowest feature level that a bootstrap record can set. A log entry sets a lower one."""
 
 BACKUP_TIMES_LEVEL = 5
 """The lowest feature level at which the catalog stores the times of backups."""
@@ -115,16 +106,11 @@ class CatalogMachine:
         node_using: Callable[[str], str] = lambda _: "",
         is_reachable: Callable[[NodeId], bool] = lambda _: True,
     ) -> None:
-        """Load the cluster's metadata from storage. If none is stored, create it from `bootstrap`,
-        the record of the cluster's initial members and settings.
+        """Load the catalog from its rows, or create it from `bootstrap`. Raise NewerFormat or
+        DamagedRows if the rows cannot be read.
 
-        `space` is the number that prefixes the metadata's keys in the storage engine.
-
-        The callbacks validate commands before they are appended to the Raft log. `removal_obstacle`
-        returns why a node cannot be removed now, or None. `auth_obstacle` returns why
-        authentication cannot be enabled now, or None.
-
-        Raises NewerFormat or DamagedRows if the stored metadata cannot be read.
+        `removal_obstacle` and `auth_obstacle` return why a node cannot be removed, or auth cannot
+        be enabled, or None. They are used only before a command is appended.
         """
         self._space = space
         self._overlay = overlay
@@ -184,12 +170,7 @@ class CatalogMachine:
         return ()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Validate `submission`, a command to change the cluster's metadata, before it is appended
-        to the Raft log. Return the error to reject it with, or None to accept it.
-
-        For example, this rejects key-value commands, oversized requests, and the removal of a node
-        that is needed for a quorum.
-        """
+        """Return the error with which to reject `submission` before it is appended, or None."""
         if submission.ByteSize() > self._config.request_bytes_max:
             limit = self._config.request_bytes_max
             return Error(
@@ -254,11 +235,9 @@ class CatalogMachine:
         return None
 
     def _check_not_in_use(self, text: str) -> Error | None:
-        """Return an Error if a certificate must not be revoked, because a node uses it or its
-        serial number is invalid. Otherwise return None. `text` is the unparsed serial number.
+        """Return an Error if the serial number `text` is invalid or a node uses that certificate.
 
-        Revoking a node's certificate would disconnect the node, and the cluster might then lack the
-        quorum to undo it.
+        The revocation would disconnect the node, and the cluster might lack the quorum to undo it.
         """
         try:
             serial = parse_serial(text)
@@ -427,11 +406,8 @@ class CatalogMachine:
     def _write_changed(
         self, table: Table, before: Mapping[str, Message], after: Mapping[str, Message]
     ) -> None:
-        """Write the new and changed account records, such as users or roles, to the storage table
-        `table`. Delete the records that were removed.
-
-        `before` and `after` map names to the old and the new records. A changed record must be a
-        new object, because a record that was modified in place is not written.
+        """Write the records that differ between `before` and `after` to `table`, and delete the
+        removed ones. A record that was modified in place is not written.
         """
         for name in before.keys() - after.keys():
             self._overlay.delete(self._key(table, name.encode()))
@@ -583,12 +559,7 @@ class CatalogMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the periodic commands that the leader should propose now. `log_time` is the
-        current time on the cluster's clock, in milliseconds.
-
-        While authentication is enabled, return a no-op command at regular intervals, so that the
-        current time is saved in the Raft log. Otherwise return an empty list.
-        """
+        """Return a no-op that persists the log time, if one is due and auth is enabled."""
         # Login tokens expire by the cluster's clock, which is stored only as the timestamp of the
         # last log entry. That timestamp must be recent: the clock resumes from it after a cluster
         # restart, and `kvorum-server token` uses it to compute a token's expiry time.

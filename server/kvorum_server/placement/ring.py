@@ -58,10 +58,8 @@ class RingNode:
 
 @cache
 def points_of(number: int) -> tuple[int, ...]:
-    """Return a node's positions on the consistent hashing ring, sorted. They are derived from
-    `number`, a small integer that is assigned to each member.
-
-    A replacement node inherits the old node's number, and therefore its position on the ring.
+    """Return the sorted ring positions of the member `number`. A replacement node inherits the
+    number, and therefore the positions.
 
     >>> len(points_of(1)), points_of(1) == tuple(sorted(points_of(1)))
     (128, True)
@@ -140,11 +138,7 @@ def place(
 
 
 class _Layout:
-    """An assignment of replicas to nodes while it is being computed.
-
-    The attribute ``held`` maps each Raft group to the list of nodes that hold its replicas. The
-    first node in each list is the group's preferred leader.
-    """
+    """An assignment in progress. ``held`` maps each group to its nodes, preferred leader first."""
 
     def __init__(
         self,
@@ -190,12 +184,10 @@ class _Layout:
                 self._groups[dropped].remove(group)
 
     def _fair_shares(self) -> dict[NodeId, float]:
-        """Return the target number of replicas for each node that accepts new replicas.
+        """Return the target number of replicas for each node that accepts new ones.
 
-        The replicas are divided in proportion to the nodes' weights. However, spreading each
-        partition across zones (failure domains) takes priority over weights. For example, with
-        three zones and three replicas per partition, each zone gets a third of all replicas, even
-        if it has only one node.
+        Shares follow the weights, but zones take priority: with three zones and three replicas,
+        each zone gets a third, even if it has only one node.
         """
         every = len(self.held)
         capacity = {zone: min(self._zone_limit, size) * every for zone, size in self._zones.items()}
@@ -217,10 +209,8 @@ class _Layout:
         return shares
 
     def _fits(self, group: GroupId, node: RingNode, instead_of: NodeId = 0) -> bool:
-        """Return whether `node` may get a replica of the Raft group `group`.
-
-        A node may hold only one replica of a group, and the number of a group's replicas per zone
-        is limited. To check a move, pass the node that gives up its replica as `instead_of`.
+        """Return whether `node` lacks a replica of `group` and its zone may hold another. For a
+        move, `instead_of` is the node that gives up its replica.
         """
         held = self.held[group]
         if node.identity in held:
@@ -234,12 +224,10 @@ class _Layout:
     # --- Replicas ---
 
     def fill(self) -> None:
-        """Assign nodes to each Raft group that has too few replicas. Nodes are chosen by these
-        criteria, most important first:
+        """Assign nodes to each group that has too few replicas.
 
-        - The node's zone (failure domain) has fewer replicas of the group than the per-zone limit.
-        - The node holds fewer replicas than its fair share.
-        - The node is closest to the group's position on the consistent hashing ring.
+        Prefer a zone below its limit, then a node below its fair share, then the closest node on
+        the ring.
         """
         for group, held in self.held.items():
             if len(held) == self._replicas:
@@ -306,11 +294,7 @@ class _Layout:
     def movable_leadership(
         self, source: NodeId, target: NodeId, excluded: Collection[GroupId]
     ) -> GroupId | None:
-        """Return a Raft group whose leadership could move from the node `source` to the node
-        `target`, or None if there is none. Groups in `excluded` are skipped.
-
-        A group qualifies if `source` is assigned to lead it and `target` holds one of its replicas.
-        """
+        """Return a group outside `excluded` that `source` leads and `target` holds, or None."""
         node = self._nodes[target]
         options = [
             group
@@ -333,10 +317,8 @@ def _balance(
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
     move: Callable[[GroupId, NodeId, NodeId], None],
 ) -> None:
-    """Balance the number of replicas, or of leaders, across the nodes by moving one at a time.
-
-    `excess` has each node's load minus its target, and is updated in place. `movable` finds a group
-    that can move between two nodes, and `move` performs the move.
+    """Balance replicas or leaders, one `move` of a `movable` group at a time. `excess` is each
+    node's load minus its target, and is updated in place.
     """
     while chain := _next_chain(excess, movable):
         for step in chain:
@@ -349,12 +331,10 @@ def _next_chain(
     excess: Mapping[NodeId, float],
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
 ) -> tuple[Move, ...]:
-    """Return the shortest sequence of moves that shifts one replica (or leader role) from a node
-    with too many to a node with too few. Each move is a (group, source node, target node) tuple.
-    Return an empty tuple if no such sequence exists.
+    """Return the shortest sequence of moves from an overloaded to an underloaded node, or ().
 
-    One move is usually enough. More are needed if the overloaded node has no group that the
-    underloaded one may hold. No group moves twice in a sequence.
+    Several moves are needed if the first node has no group that the second may hold. No group moves
+    twice.
     """
     by_load = sorted(excess, key=lambda node: excess[node])
     for source in reversed(by_load):

@@ -35,12 +35,8 @@ INITIAL_LEVEL = 1
 """The lowest feature level (version of the cluster's data formats). Every release supports it."""
 
 EXPECTED_FIRST_LEVEL = 2
-"""The lowest feature level (version of the data formats) at which the replacement of a member can
-be cancelled without removing the member.
-
-After ``kvorum member replace NAME``, the cluster waits for a new node of that name to join. From
-this level on, ``kvorum member remove NAME`` only ends that wait. At lower levels, it also removes
-the existing member.
+"""The feature level from which ``kvorum member remove NAME`` only cancels a pending
+``member replace NAME``. Below it, the existing member is removed too.
 """
 
 MEMBERS_MAX = 64
@@ -253,11 +249,8 @@ class Roster:
         old: MemberInfo | None,
         version: int,
     ) -> None:
-        """Add the joining node `identity` to `placement`, the list of nodes that should hold one
-        Raft group's replicas. Set ``placement.version`` to `version`.
-
-        `expected` specifies whether the node joins as a voter or as a learner. `old` is the member
-        that the node replaces, or None. Do nothing if `old` is given but is not in `placement`.
+        """Add the joining node `identity` to `placement`, in the role that `expected` specifies. Do
+        nothing if it replaces a member `old` that is not in `placement`.
         """
         seats = {seat.identity: seat for seat in placement.seats}
         voter = not expected.learner
@@ -415,11 +408,8 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
-        """Mark `member` as leaving, which starts its removal from the cluster. ``_finish_removal``
-        performs the remaining steps.
-
-        If `immediately` is true, also unassign the member's replicas of data partitions. Otherwise
-        the member keeps these replicas until they are moved to other nodes.
+        """Mark `member` as leaving; ``_finish_removal`` does the rest. Unless `immediately`, it
+        keeps its partitions until they have moved.
         """
         member.leaving_since = version
         for expected in self.expected.values():
@@ -494,12 +484,8 @@ class Roster:
         self.reports = {}
 
     def _finish_removal(self, member: MemberInfo, version: int) -> None:
-        """Perform the next step of removing `member` from the cluster, or do nothing if that step
-        is not possible yet. Each call performs at most one of these steps:
-
-        1. Once all data partitions have removed the member, unassign its replica of the metadata
-           group.
-        2. Once the metadata group has removed the member too, delete it from the member list.
+        """Perform at most one step of a removal: unassign the catalog replica once all partitions
+        have removed `member`, or delete the member once the catalog has too.
         """
         groups = [group for group in self.placements if group != CATALOG_GROUP]
         if not all(self._is_free_of(group, member) for group in groups):

@@ -33,11 +33,7 @@ UNKNOWN_SENDERS_MAX = 16
 
 
 class ReplicaBase:
-    """The base class of a replica. It holds the replica's consensus algorithm (such as Raft) and
-    state machine, and sends messages to other replicas and replies to clients.
-
-    The argument `space` is the number that prefixes the state machine's keys in the storage engine.
-    """
+    """A replica's consensus core, state machine and output."""
 
     def __init__(
         self,
@@ -122,11 +118,7 @@ class ReplicaBase:
     # --- Log and state ---
 
     def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRejection:
-        """Append an entry to the Raft log, with the current timestamp, and return the entry. Return
-        a ProposeRejection if this replica cannot append, for example because it is not the leader.
-
-        The timestamp is :attr:`log_time`, the Raft group's clock in milliseconds.
-        """
+        """Append an entry at :attr:`log_time`, or return why this replica cannot."""
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def meta(self) -> SnapshotMeta:
@@ -147,11 +139,8 @@ class ReplicaBase:
         return self.disk_full or not self.consensus.quorum_has_space()
 
     def disk_full_reason(self) -> str | None:
-        """Return the error message for writes that add data, if a full disk or the storage quota
-        prevents them. Otherwise return None.
-
-        Always return None for group 0, which stores the cluster's metadata and is exempt from both
-        limits.
+        """Return the error message if a full disk or the quota prevents growth, or None. The
+        catalog is exempt from both.
         """
         if not self.quorum_is_full():
             return None if self.group == CATALOG_GROUP else self.quota_rejection

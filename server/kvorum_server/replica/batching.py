@@ -62,12 +62,8 @@ FREEING_COMMANDS = frozenset(
         "forget",
     }
 )
-"""The types of the commands that a node accepts even if its disk is full:
-
-- Commands that free space.
-- Commands that open or close a session, because a client needs a session to delete keys.
-- Lease keep-alives, so that no lease is lost.
-- Commands that end transactions.
+"""The commands that are accepted on a full disk: they free space, renew leases, end transactions,
+or manage the sessions that a client needs to delete keys.
 """
 
 NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup", "renew_tokens"})
@@ -129,10 +125,8 @@ def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
 
 
 def retry_after_ms(backlog: float) -> int:
-    """Return the milliseconds that a client should wait before it retries a request that was
-    rejected because of overload. This is about the time that the node needs for its queued work.
-
-    `backlog` is the queued work as a multiple of the node's queue limit.
+    """Return the retry delay after BUSY: about the time for `backlog`, the queued work as a
+    multiple of the queue limit.
 
     >>> [retry_after_ms(backlog) for backlog in (0.0, 0.5, 1.0, 3.0, 1000.0)]
     [20, 125, 250, 750, 2000]
@@ -280,11 +274,9 @@ def _stores_nothing(txn: Txn) -> bool:
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Set the ``must_yield`` flag on the commands at the indexes `positions` in `submissions`.
-    Return all `submissions` as an encoded batch.
+    """Set ``must_yield`` on the commands at `positions`, and return the encoded batch.
 
-    A flagged command fails with a LOCKED error when it is applied, so that it cannot overtake an
-    earlier request that is waiting for the same keys.
+    They fail as LOCKED when applied, so they cannot overtake requests that wait for their keys.
     """
     # These commands cannot be rejected now. One of them may be a retry of a command that has
     # already taken effect, and must then get the original result. That is known only at apply time.
@@ -294,12 +286,7 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return a LOCKED error for each Prepare command (phase one of a two-phase commit) at the given
-    `positions` in `submissions`. The result maps each such position to the encoded error.
-
-    The caller passes the positions of the commands that need keys for which another request is
-    already waiting.
-    """
+    """Return an encoded LOCKED error, by position, for each Prepare at `positions`."""
     # This is the fallback for feature levels below RESERVATION_LEVEL, which ignore the `must_yield`
     # flag. At those levels, only Prepare commands give way to earlier requests.
     result = locked().result().SerializeToString()
@@ -386,14 +373,11 @@ def _without(
 
 
 class Batcher:
-    """Packs validated client commands into as few Raft log entries as the per-entry limits allow.
+    """Packs validated commands into as few entries as the limits allow.
 
-    An entry is applied in one step on every replica, which delays heartbeats. Entries are therefore
-    limited by *weight* as well as size: a command that may touch a thousand keys counts as a
-    thousand commands.
-
-    The argument `lease_keys` is a function that returns the number of keys attached to a lease.
-    Revoking a lease deletes these keys, so they count towards that command's weight.
+    Applying an entry delays heartbeats, so entries are also limited by *weight*: a command that may
+    touch a thousand keys counts as a thousand commands. `lease_keys` returns the number of keys
+    that revoking a lease deletes.
     """
 
     def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:

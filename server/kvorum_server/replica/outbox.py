@@ -85,11 +85,8 @@ class SendAfterSync:
 
 
 class TurnBudget:
-    """The amount of work that the node may still do in the current iteration of its main loop. The
-    limit keeps heartbeats from being delayed.
-
-    All Raft groups on the node share the budget. Work that does not fit continues in the next
-    iteration. `clock` is the engine's.
+    """The work that all groups may still do in this turn without delaying heartbeats. `clock` is
+    the engine's.
     """
 
     def __init__(self, config: Config, clock: Callable[[], float] = stopped_clock) -> None:

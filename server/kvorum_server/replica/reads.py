@@ -268,11 +268,8 @@ class ReadQueue:
     # --- Running queries ---
 
     def serve(self, outbox: Outbox) -> None:
-        """Run the queries that are ready, and queue their results in `outbox`.
-
-        Stop early at the limits on keys, rows and reply bytes in ``outbox.budget``, so that queries
-        cannot delay heartbeats. The remaining queries continue in the next call, which follows
-        immediately. A long scan reads ``scan_slice_rows`` rows per call.
+        """Run the ready queries within ``outbox.budget``, so that they cannot delay heartbeats. The
+        rest continue in the next turn, which follows immediately.
         """
         replica = self._replica
         if replica.machine.unfinished:

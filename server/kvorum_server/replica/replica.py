@@ -401,11 +401,8 @@ class Replica(ReplicaBase):
 
     @property
     def has_due_backlog(self) -> bool:
-        """Whether this replica has committed log entries that it should apply now.
-
-        A follower may collect a few entries until the next timer tick, to apply them as one batch.
-        This property is False during that wait. A follower does not wait if clients read or watch
-        on it.
+        """Whether committed entries should be applied now. A follower without reads or watches may
+        collect a few until the next tick.
         """
         if self._prefetch is not None and self._prefetch.is_waiting():
             return False
@@ -430,11 +427,8 @@ class Replica(ReplicaBase):
     # --- Checkpoints and snapshots ---
 
     def compact_log(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
-        """Discard old log entries, now that the state machine's data is durable up to the log index
-        `checkpoint_index`.
-
-        Some of those entries are kept for followers that are behind, unless the log is too large.
-        `log_bytes_max` is the size limit for this replica's log.
+        """Discard the entries up to `checkpoint_index`, but keep some for lagging followers unless
+        the log exceeds `log_bytes_max`.
         """
         tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()
@@ -482,11 +476,10 @@ class Replica(ReplicaBase):
     def install(
         self, space: int, machine: StateMachine, meta: SnapshotMeta, *, keeps_log: bool
     ) -> None:
-        """Switch this replica to the data of a snapshot that it has received from the leader.
+        """Switch to a received snapshot, whose rows must be durable in `space`.
 
-        The caller must already have stored the snapshot's data durably under the key prefix
-        `space`. The caller must also record the switch in the write-ahead log, and may delete the
-        old data once that record is durable.
+        The caller must record the switch in the write-ahead log, and may delete the old rows once
+        that record is durable.
         """
         # The consensus algorithm has already accepted this snapshot.
         self.state_check.reset()

@@ -1,11 +1,8 @@
 """Tracks the client requests of one replica, from their validation to their reply.
 
-Commands (writes) that arrive together become one log entry (see ``batching.py``). The leader
-records which clients have commands in each entry, and replies to them when the entry is applied.
-
-Queries (reads) wait in ``reads.ReadQueue``. A linearizable query waits until the leader has
-confirmed its leadership (Raft's ReadIndex). A query that accepts stale data waits only until the
-node has processed its current batch of events.
+Commands that arrive together become one log entry (see ``batching.py``), and get their replies when
+it is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its read index, a stale
+one for the end of the turn.
 
 Every request gets exactly one reply, unless the node fails.
 """
@@ -102,11 +99,8 @@ class Requests:
         """
         self._own_new: list[Admitted] = []
         self.follow_ups: dict[bytes, Admitted] = {}
-        """Commands that this node generated and has not yet appended to the Raft log, keyed by a
-        unique name.
-
-        An example is the next step of a two-phase commit. A maintenance command, such as lease
-        expiry, also waits here if the Raft log has reached its size limit.
+        """The node's own commands that are not appended yet, by unique name: steps of transactions,
+        and maintenance that found the log full.
         """
         self._follow_ups_are_due = False
         self._log_was_full = False
@@ -139,12 +133,9 @@ class Requests:
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Validate a client's commands, and queue them for the next log entry or reject them.
+        """Validate a client's commands, and queue them for the next entry or reject them.
 
-        `level` is the cluster's feature level: the version of the format of new log entries.
-
-        `authorizer` checks the client's permissions. To reject every command, for example after
-        failed authentication, pass an Error instead.
+        An Error as `authorizer` rejects every command, for example after failed authentication.
         """
         replica = self._replica
         connection, ids = proposed.connection, proposed.ids
@@ -235,11 +226,10 @@ class Requests:
                 replica.reply(connection, [request], [unknown], outbox)
 
     def submit_own(self, submission: Submission) -> None:
-        """Queue `submission`, a maintenance command that the node generated, such as lease expiry.
-        Do nothing if a command of the same kind is in flight.
+        """Queue a maintenance command, unless one of the same kind is in flight.
 
-        Each kind has its own slot, so that no kind can starve another. The caller submits the
-        command again at a later tick if it is still due.
+        Each kind has its own slot, so that no kind can starve another. The caller resubmits the
+        command while it is due.
         """
         admitted = _own_command(submission)
         if not self._own[admitted.ids[0]]:
@@ -250,15 +240,11 @@ class Requests:
     def queue_follow_up(
         self, deferred: bytes, submission: Submission, in_flight_max: int, *, is_urgent: bool
     ) -> None:
-        """Queue `submission`, a command that this node generated itself, such as the next step of a
-        two-phase commit.
+        """Queue one of the node's own commands, such as the next step of a two-phase commit.
 
-        The command is appended to the Raft log immediately if `is_urgent` is true, and otherwise at
-        the next timer tick. While the log is full, the command stays queued.
-
-        `deferred` is a name that the caller chooses for the command. Do nothing if a command with
-        that name is already queued, or if `in_flight_max` commands of the same type are queued or
-        in flight.
+        It is appended immediately if `is_urgent`, otherwise at the next tick, and waits while the
+        log is full. Do nothing if the name `deferred` is already queued, or if `in_flight_max`
+        commands of its type are queued or in flight.
         """
         admitted = _own_command(submission)
         if deferred not in self.follow_ups and self._own[admitted.ids[0]] < in_flight_max:
@@ -267,11 +253,9 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Add all postponed commands to the next log entry. These commands finish transactions, and
-        were postponed so that they could share a log entry with other commands.
+        """Add the postponed commands, which finish transactions, to the next entry.
 
-        Call this before queuing a new command, so that the finished transactions release their
-        locks before the new command runs.
+        Call this before queuing a new command, so that their locks are released before it runs.
         """
         for connection, admitted in self._postponed:
             self._batcher.add(connection, admitted)
@@ -286,10 +270,8 @@ class Requests:
         return bool(has_commands) or self.reads.has_blocked
 
     def tick(self, outbox: Outbox) -> None:
-        """Handle a timer tick: schedule all postponed commands to be appended to the Raft log.
-
-        Non-urgent steps of a two-phase commit are postponed for up to one tick, so that they can
-        share a log entry with other commands.
+        """Schedule the postponed commands, which wait up to one tick to share an entry with
+        others.
         """
         for connection, request in self.reads.take_overdue():
             self._replica.reply(connection, [request], [_not_leader(self._replica)], outbox)
@@ -304,10 +286,8 @@ class Requests:
         results: list[bytes],
         outbox: Outbox,
     ) -> None:
-        """Send the results of completed commands to the client that submitted them. For commands
-        that this node generated itself, only record that they are no longer in flight.
-
-        `ids` holds the request id for each item of `results`.
+        """Send `results` to the client, or only mark the node's own commands as no longer in
+        flight.
         """
         if connection == THIS_NODE:
             self._own.subtract(ids)
@@ -498,10 +478,8 @@ class Requests:
         assert position == len(results), "each command must have one result"
 
     def lose_leadership(self, outbox: Outbox) -> None:
-        """Fail all pending commands, because this replica is no longer the leader.
-
-        Appended commands get ``UNCERTAIN``, because the next leader may or may not commit them.
-        Commands that were never appended get ``NOT_LEADER`` and can be retried safely.
+        """Fail all pending commands: appended ones with ``UNCERTAIN``, because the next leader may
+        commit them, and the others with ``NOT_LEADER``.
         """
         replica = self._replica
         result = error_result(

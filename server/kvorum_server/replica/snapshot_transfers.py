@@ -83,10 +83,8 @@ class SnapshotTransfers:
     # --- Sending ---
 
     def begin(self, target: ReplicaId) -> None:
-        """Schedule sending a snapshot to the follower `target`, which needs log entries that the
-        leader has already compacted. Do nothing if a snapshot is still being sent to `target`.
-
-        If the compacted entries are still on disk, send them instead of a snapshot.
+        """Schedule sending compacted entries to `target`, from the disk or else as a snapshot. Do
+        nothing if it is still receiving a snapshot.
         """
         # Close completed transfers before checking `_senders`, because a follower that has just
         # installed a snapshot may already need a newer one.
@@ -95,11 +93,8 @@ class SnapshotTransfers:
             self._wanted.add(target)
 
     def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
-        """Schedule sending a snapshot to the follower `target`, which has lost its state machine
-        data but still has its log. `wanted` is the follower's request for the snapshot.
-
-        The follower repeats that request periodically until its data is restored. Do nothing if a
-        snapshot is already being sent to `target`.
+        """Schedule a snapshot for `target`, which has lost its state and repeats the request
+        `wanted` until it is rebuilt. Do nothing if it is already receiving one.
         """
         replica = self._replica
         configuration = replica.consensus.configuration

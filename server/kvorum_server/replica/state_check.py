@@ -33,12 +33,7 @@ from kvorum_server.types import (
 )
 
 RESEND_TICKS = 40
-"""The number of timer ticks between retries in a consistency check, which compares hashes of the
-replicas' data.
-
-After this interval, a follower resends its hash to the leader. A leader proposes the check again if
-its log entry was lost.
-"""
+"""The ticks after which a follower resends its hash, and a leader proposes a lost check again."""
 
 RESENDS = 10
 """The maximum number of times per consistency check that a follower sends the hash of its data to
@@ -53,11 +48,8 @@ The leader adds twice the time that it needed to hash its own data.
 """
 
 LONG_HASH_MS, LONG_HASH_FACTOR = 60_000, 10
-"""A threshold (ms) and a factor that make consistency checks less frequent on large replicas.
-
-If hashing a replica's data takes longer than ``LONG_HASH_MS``, the interval between checks is at
-least ``LONG_HASH_FACTOR`` times the hashing time. Otherwise a large replica would hash
-continuously, which adds latency and keeps RocksDB from deleting obsolete files.
+"""If hashing takes longer than ``LONG_HASH_MS``, checks are at least ``LONG_HASH_FACTOR`` hashing
+times apart. Continuous hashing would add latency and keep RocksDB from deleting obsolete files.
 """
 
 RECHECK_DIVISOR = 10
@@ -223,11 +215,8 @@ class StateCheck:
         return self._due_index is not None
 
     def start_hashing(self, engine: Engine, space: int) -> None:
-        """Start hashing this replica's data if a consistency check is waiting to start. Otherwise
-        do nothing.
-
-        The hash is computed from a snapshot of `engine`. The caller must therefore first write the
-        changes of all applied log entries to `engine`.
+        """Start hashing a snapshot of `engine` if a check is waiting. The rows of all applied
+        entries must have been written to `engine`.
         """
         if self._due_index is not None:
             self._stop_hashing()
@@ -280,10 +269,8 @@ class StateCheck:
             replica.send(leader, own, outbox)
 
     def is_damaged(self, source: ReplicaId, message: StateDamage) -> bool:
-        """Return whether `message` from the leader shows that this replica's data is corrupt.
-
-        The message contains a log index and the hash of the data that most replicas had at that
-        index. This replica is corrupt if it computed a different hash at the same index.
+        """Return whether this replica's hash differs from the majority's, which `message` reports
+        for the same index.
         """
         consensus = self._replica.consensus
         if message.term != consensus.term or consensus.leader != source:
@@ -316,12 +303,10 @@ class StateCheck:
 
     @property
     def lacks_majority(self) -> bool:
-        """Whether the replicas' data hashes differ and none has a majority. In that case even the
-        leader's data may be corrupt.
+        """Whether the hashes differ and none has a majority.
 
-        This raises an alarm, but nothing is repaired automatically. The leader also stops sending
-        snapshots. Otherwise it could copy corrupt data to another replica, and that data would then
-        have a majority.
+        This raises an alarm and repairs nothing. The leader stops sending snapshots, because copies
+        of its possibly corrupt data would form a majority.
         """
         return (
             self.last_result is not None

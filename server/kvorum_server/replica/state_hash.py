@@ -84,14 +84,10 @@ def _is_old_value(view: RowSource, space: int, key: bytes, compacted: int) -> bo
 
 
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
-    """Yield the storage rows that must be equal on all replicas that have applied the same log
-    entries. Keys are returned without the replica's key prefix.
+    """Yield the shared rows, without their space.
 
-    Each replica deletes compacted history at its own pace (see ``kv/compaction.py``), so these rows
-    may differ and are omitted:
-
-    - Past key versions, their values, and watch events at or below the compacted revision.
-    - The row ``CLEARED``, which records how much of that history this replica has deleted.
+    Omit the ``CLEARED`` row, and past versions, their values and events at or below the compacted
+    revision.
     """
     for key, value, is_shared in _marked_rows(view, space):
         if is_shared:

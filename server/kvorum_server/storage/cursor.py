@@ -13,17 +13,12 @@ from rocksdict import RdictIter
 from kvorum_server.storage.gaps import Gaps
 
 TOMBSTONES_MAX = 100
-"""The number of consecutive deleted keys (tombstones) that a scan steps over one by one. A longer
-run is remembered, so that later scans can jump over it. Stepping over this many is cheap, even when
-RocksDB is busy.
-"""
+"""The longest run of tombstones that is cheap to step over. Later scans jump over a longer one."""
 
 Row: TypeAlias = tuple[bytes, bytes]
 Present: TypeAlias = Callable[[], Gaps | None]
-"""The type of a callback that returns the key ranges that a scan may skip because they are empty.
-
-A scan reads the database as it was when the scan started. After a write, the ranges may no longer
-match that view, so the callback returns None and the scan skips nothing.
+"""Returns the empty key ranges that a scan may skip, or None after a write, when they may no longer
+match the scan's view.
 """
 
 
@@ -63,10 +58,8 @@ class Cursor:
         del self.iterator, self.limited
 
     def check(self) -> None:
-        """Raise EngineDamage if this cursor's RocksDB iterator stopped because of an error.
-
-        On corrupt data, an iterator stops as if it had reached the last key. Without this check, a
-        scan would return incomplete results, and the replica would diverge from the others.
+        """Raise EngineDamage if the iterator stopped because of an error. Corruption looks like the
+        end of the keys, so a scan would otherwise be incomplete and the replica would diverge.
         """
         # In rocksdict, only the low-level RdictIter has status(), which is why cursors use it.
         try:
@@ -88,10 +81,8 @@ class Cursor:
 
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield (key, value) pairs in key order, from the key `start` to the upper bound of `cursor`.
-
-    To save time, the scan skips the empty key ranges that the callback `present` returns. If the
-    callback returns None, nothing is skipped.
+    """Yield the rows from `start` to the upper bound of `cursor`, skipping the gaps from
+    `present`.
     """
     # Never keep an iterator in a local variable. Closing the engine must free all iterators, even
     # while this generator is suspended, and the engine can free only those in the cursor.

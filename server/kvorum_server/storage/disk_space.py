@@ -87,11 +87,8 @@ def _overlaps(levels: list[list[TableFile]]) -> Iterator[tuple[TableFile, list[T
 
 
 def resume_bytes(reserve_bytes: int, volume_bytes: int) -> int:
-    """Return the free disk space, in bytes, at which a node with a full disk accepts writes again.
-
-    A node stops accepting writes when less than `reserve_bytes` is free. The result is normally
-    twice that amount, so that the node does not keep stopping and resuming. The result is lower if
-    `volume_bytes`, the total size of the disk, is small.
+    """Return the free space at which writes resume: twice `reserve_bytes`, so that they do not keep
+    stopping, or less on a small volume.
 
     >>> [resume_bytes(256, volume) for volume in (100_000, 1024, 512, 200)]
     [512, 352, 288, 256]

@@ -14,11 +14,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 ROW_BYTES = 1024
-"""The number of bytes per unit of work, for tasks such as scans whose work is limited.
-
-Each row costs one unit, plus one for every ``ROW_BYTES`` of its size. For example, a row of 3 KiB
-costs four units.
-"""
+"""The bytes that count as one more row in limits on work. A row of 3 KiB counts as four."""
 
 SPACE_BYTES = 4
 

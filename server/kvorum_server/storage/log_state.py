@@ -226,10 +226,8 @@ class LogState:
                 assert_never(record)
 
     def rewrite_records(self, group: GroupId, entries: tuple[Entry, ...]) -> list[Record]:
-        """Return the write-ahead log records that append `entries` of `group` a second time, so
-        that the old segments that hold these entries can be deleted.
-
-        The caller must append all of the returned records in one atomic write.
+        """Return the records that append `entries` again, so that their old segments can be
+        deleted. The caller must append them in one write.
         """
         held = self.replicas[group]
         place = group, held.replica
@@ -373,10 +371,8 @@ def _start_after(
 
 
 class LiveEntries:
-    """Tracks which write-ahead log segment holds the newest copy of each Raft log entry. For each
-    segment and Raft group, it stores the first and last index of those entries.
-
-    A segment is needed until all of these entries have been compacted or replaced.
+    """The index ranges of the newest copies of entries, by segment and group. A segment is needed
+    until all of its entries are compacted or replaced.
 
     >>> live = LiveEntries()
     >>> live.begin(1)
@@ -434,11 +430,8 @@ class LiveEntries:
         newest[group] = (lowest, last)
 
     def supersede(self, group: GroupId, first: int) -> None:
-        """Mark the Raft log entries of `group` from the index `first` on as obsolete, for example
-        because a new leader has overwritten them.
-
-        No file is changed. Obsolete entries no longer prevent the deletion of their write-ahead log
-        file.
+        """Mark the entries of `group` from `first` on as obsolete, so that they no longer pin their
+        segments.
         """
         for ranges in self._segments.values():
             lowest, highest = ranges.get(group, (0, 0))
@@ -454,12 +447,7 @@ class LiveEntries:
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:
-        """Return, for each Raft group, the first and last index of its log entries in the
-        write-ahead log file number `segment`.
-
-        The ranges exclude obsolete entries, such as entries that a new leader has overwritten or
-        that were copied to a newer file.
-        """
+        """Return each group's first and last index in `segment`, without obsolete entries."""
         return dict(self._segments[segment])
 
     def range_of(self, segment: int, group: GroupId) -> tuple[int, int]:

@@ -93,11 +93,8 @@ class Overlay:
 def _merge(
     above: list[tuple[bytes, bytes | None]], below: Iterator[tuple[bytes, bytes]], reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the stored (key, value) pairs with the buffered changes applied. A change replaces the
-    pair with the same key, or removes it if the new value is None.
-
-    The argument `below` holds the stored pairs, and `above` holds the changes. Both are sorted in
-    scan order.
+    """Merge the changes `above` into the stored rows `below`, both in scan order. A value of None
+    deletes a row.
     """
     row = next(below, None)
     for key, value in above:

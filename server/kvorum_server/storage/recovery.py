@@ -46,16 +46,10 @@ _UNREADABLE = "data that was synced to disk is corrupt or missing"
 
 @dataclass(frozen=True, slots=True)
 class RecoveredReplica:
-    """The metadata and log entries of one replica, as read from the write-ahead log at startup.
+    """One replica's metadata and entries, as read at startup.
 
-    ``entries`` has no gaps. ``log_start`` is the (index, term) of the entry just before them, and
-    ``configuration`` is the group's membership at that entry.
-
-    ``space`` is an integer that prefixes all of the replica's keys in the storage engine. The log
-    entries up to ``checkpoint_index`` are known to be applied and flushed to that engine.
-
-    ``skipped`` lists the entries that an operator has marked to be applied as no-ops, as a mapping
-    from index to checksum.
+    ``entries`` has no gaps and follows ``log_start``, at which the membership is ``configuration``.
+    The other fields are those of ``ReplicaState``.
     """
 
     group: GroupId
@@ -73,13 +67,11 @@ class RecoveredReplica:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The data that a node reads from its write-ahead log at startup.
+    """The contents of the write-ahead log at startup.
 
-    ``fresh`` is true if the log directory was empty. ``retired`` maps each group to the highest
-    replica id that this node has removed. ``torn_bytes`` is the size of the unacknowledged writes
-    that were truncated from the end of the log.
-
-    ``end`` is the position at which the log ended when the node opened it.
+    ``fresh`` is true if the directory was empty. ``retired`` maps each group to the highest removed
+    replica id. ``torn_bytes`` of unacknowledged writes were truncated. ``end`` is where the log
+    ended when it was opened.
     """
 
     identity: NodeId
@@ -173,19 +165,17 @@ class LogReader:
     end: Position = _NOWHERE
     claim: Position = _NOWHERE
     suspect: tuple[str, int, str] | None = None
-    """The (file name, offset, reason) of the first place where a write-ahead log file does not
-    continue the previous file, or None.
+    """The (file name, offset, reason) of the first segment that does not continue the previous one.
 
-    This also happens in a healthy log, for example after a crash or when the next file is still
-    unused. It is reported as corruption only if synced data is missing.
+    This also happens after a crash or before an unused segment, so it is corruption only if synced
+    data is missing.
     """
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:
-        """Read all segment files of the write-ahead log without changing them. Return the open
-        files, oldest first.
+        """Read all segments without changing them, and return the open files, oldest first.
 
-        The progress callback ``advanced(files_read, files_total)`` is called after each file. If
-        reading fails, close all files and raise WalDamage, NewerFormat or OSError.
+        Call ``advanced(files_read, files_total)`` after each file. On failure, close all files and
+        raise WalDamage, NewerFormat or OSError.
         """
         numbers = [number for number in map(segment_number, disk.names()) if number is not None]
         files: list[SegmentFile] = []
@@ -235,11 +225,9 @@ class LogReader:
             self.claim = max(self.claim, claim)
 
     def _enter(self, number: int, first: IntactWrite | None) -> tuple[str, int, str] | None:
-        """Check that the write-ahead log segment `number` starts exactly where the previous one
-        ends. `first` is the first write in the segment, or None if that write is unreadable.
-
-        Return None if the check passes. Otherwise return the (file, offset, reason) of the point at
-        which the log stops being valid.
+        """Return None if the segment `number` starts where the previous one ends, and otherwise the
+        (file, offset, reason) at which the log stops being valid. `first` is the segment's first
+        write, or None if that is unreadable.
         """
         name = segment_name(number)
         if self.end == _NOWHERE:
@@ -262,12 +250,8 @@ class LogReader:
         return None
 
     def _follow(self, data: bytes, number: int, first: IntactWrite) -> int:
-        """Replay the records in one write-ahead log file, and return the offset at which its intact
-        data ends.
-
-        `data` is the content of the file, and `number` is its segment number. `first` is the block
-        of metadata at the start of the file, which the caller has already processed. Replay starts
-        after that block.
+        """Replay the segment in `data` after its `first` write, which the caller has processed.
+        Return the offset at which the intact data ends.
         """
         self.live.begin(number)
         self.claim = max(self.claim, first.claim)
@@ -326,14 +310,10 @@ def read_back(
     live: LiveEntries,
     state: LogState,
 ) -> dict[GroupId, tuple[Entry, ...]]:
-    """Read the Raft log entries of `groups` from the write-ahead log files `segments`, and return
-    the entries by group. Compacted and replaced entries are omitted.
+    """Return the entries of `groups`, except compacted and replaced ones.
 
-    `live` records which file holds each entry. `state` records how far each group has compacted its
-    log. The caller must sync the write-ahead log first, and must pass every file that holds current
-    entries of `groups`.
-
-    Raise WalDamage if an entry is missing or corrupt. Raise OSError if a file cannot be read.
+    The log must be synced, and `segments` must include every file with live entries of `groups`.
+    Raise WalDamage if an entry is missing or corrupt, and OSError if a file cannot be read.
     """
     found: dict[GroupId, list[Entry]] = {group: [] for group in sorted(groups)}
     for held in segments:
@@ -423,13 +403,8 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
 
 
 def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Repair the write-ahead log file `found` after a crash: overwrite any partial write with
-    zeros, and sync the file. Return the size of the partial write in bytes.
-
-    `claim` is the position up to which the log is known to be synced. `end` is the position at
-    which the intact log ends.
-
-    This function repairs only one file. The caller must delete any later files that contain data.
+    """Overwrite any partial write in the segment `found` with zeros, sync the file, and return the
+    size of that write. The caller must delete any later segments that contain data.
     """
     if found.number < claim.segment:
         return 0

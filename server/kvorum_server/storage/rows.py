@@ -35,10 +35,8 @@ SWEEP = b"sweep"
 """The key suffix of the row that lists the rest of a large delete (see ``kv/sweep.py``)."""
 
 CLEARED = b"cleared"
-"""The key suffix of the row that records how far a replica has deleted compacted history.
-
-Each replica deletes that history at its own pace, so this row may differ between replicas. It is
-therefore left out when their data is compared (see ``state_hash.py``).
+"""The key suffix of the cleanup cursor. Each replica deletes compacted history at its own pace, so
+the state hash omits this row.
 """
 
 PREFIX_BYTES = SPACE_BYTES + 1
@@ -92,11 +90,8 @@ class DamagedRows(StorageError):
 
 
 def rows_format(level: int) -> int:
-    """Return the version of the storage format that a replica uses when the cluster is at the
-    feature level `level`.
-
-    The version is saved with the replica's data, so that an older release rejects data that it
-    would misread.
+    """Return the row format of the feature `level`. It is stored, so that an older release rejects
+    rows that it would misread.
 
     >>> rows_format(4), rows_format(5), rows_format(6)
     (1, 2, 3)
@@ -151,13 +146,9 @@ def unescape(escaped: bytes) -> bytes:
 
 
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Convert a client's key range, from `key` to `range_end`, into a range [start, end) of storage
-    keys. The result is an empty range if start >= end.
+    """Return the row keys [start, end) of a client's range; empty if start >= end.
 
-    Each storage key begins with the integer `space`, which identifies the replica, followed by
-    `table`, the kind of row.
-
-    An empty `range_end` selects only `key`. A single zero byte selects all keys from `key` on.
+    An empty `range_end` selects only `key`, and a single zero byte all keys from `key` on.
     """
     prefix = table_prefix(space, table)
     start = prefix + escape(key)
@@ -170,16 +161,11 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
 
 @dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class MetaRow:
-    """The storage row that records how far a replica has applied its log. It holds the index, term
-    and timestamp (ms) of the last applied entry, and the current and compacted revisions.
+    """The index, term and stamp of the last applied entry, and the current and compacted revisions
+    (0 in the catalog). It is written atomically with each entry's changes.
 
-    The revisions are 0 for the group that holds the cluster's metadata (the catalog).
-
-    This row sorts before all other rows of the replica. It starts with the version of the storage
-    format, so that the version can be checked before any other row is read.
-
-    The row is written atomically with the changes of every applied entry, so the applied index
-    always matches the data.
+    This row sorts first and starts with the row format, so that it can be checked before any other
+    row is read.
     """
 
     index: int
@@ -207,11 +193,7 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """Return the storage key of the row that records how far a replica has applied its log. The
-        argument `space` is the number of that replica's key prefix.
-
-        This key sorts before all other keys of the replica.
-        """
+        """Return this row's key, the first in `space`."""
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:

@@ -44,11 +44,8 @@ files let the node still record operations that free space.
 """
 
 REWRITE_DIVISOR = 4
-"""Limits the cost of freeing the oldest write-ahead log file, which requires copying the entries of
-the Raft groups that still need that file.
-
-Those entries may be spread over several files. They are copied only if these files make up at most
-``1 / REWRITE_DIVISOR`` of the log's total size.
+"""Entries are copied to free the oldest segment only if the segments that hold them make up at most
+``1 / REWRITE_DIVISOR`` of the log.
 """
 
 
@@ -219,15 +216,11 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Append a marker that records how far the write-ahead log has been synced. Call this when
-        the log is idle.
+        """Append a claim to an idle log, so that recovery reports corruption of the last write
+        instead of discarding it as torn.
 
-        If the last records of the log are corrupt, recovery assumes that a crash interrupted their
-        write, and discards them. A marker after those records proves that they were synced, so
-        recovery reports the corruption instead.
-
-        Do nothing if the last records already have a marker or are not synced yet. Also do nothing
-        if the current log file is full and no preallocated file is available.
+        Do nothing if that write is already claimed or not synced, or if there is no preallocated
+        space.
         """
         self._check_usable()
         # Every append also starts with such a marker, so only the last append can lack one.
@@ -263,13 +256,10 @@ class WriteAheadLog:
         return SegmentRead(self._disk.open(name), number, end, served, highest)
 
     def sync(self) -> None:
-        """Make all appended records durable. Then delete the log files that are no longer needed,
-        and preallocate empty files for future appends.
-
-        This method blocks on disk I/O, so call it in a worker thread.
+        """Make all records durable, delete obsolete segments and preallocate new ones. Blocks.
 
         Raise DiskFailure on an I/O error, after which the log is unusable. If the disk is too full
-        to preallocate files, no error is raised, but the property ``reserve_ok`` is False.
+        to preallocate, only ``reserve_ok`` becomes False.
         """
         self._check_usable()
         self._syncing = True
@@ -377,11 +367,9 @@ class WriteAheadLog:
         self._write(encode_write(self._end, self._durable, frames))
 
     def _allocate_now(self, number: int, size_bytes: int) -> SegmentFile:
-        """Create and return the log segment file `number`, for an append that does not fit in a
-        preallocated file.
+        """Create the segment `number` for an append that fits in no preallocated file.
 
-        If the disk is full, raise NoSpaceLeft; the write-ahead log stays usable. On any other I/O
-        error, raise DiskFailure; the log is then unusable.
+        The log stays usable after NoSpaceLeft, but not after DiskFailure.
         """
         try:
             return self._allocate(number, size_bytes)
@@ -394,10 +382,8 @@ class WriteAheadLog:
             ) from error
 
     def _allocate(self, number: int, size_bytes: int) -> SegmentFile:
-        """Create and return a zero-filled write-ahead log file with the segment number `number`.
-        The file and its directory entry are synced before this method returns.
-
-        The caller must create segments in order, so that their numbers have no gaps.
+        """Create and sync the zero-filled segment `number`, including its directory entry. Segments
+        must be created in order, without gaps.
         """
         # The file is zero-filled so that recovery never reads stale data: after a crash, each byte
         # that was not synced holds either the written value or zero.
@@ -421,10 +407,8 @@ class WriteAheadLog:
         return made
 
     def release_spare(self) -> bool:
-        """Delete the newest preallocated, unused log file, so that the storage engine can start on
-        a full disk. Return False if there is no such file.
-
-        The next sync recreates the deleted file if the disk has enough space.
+        """Delete the newest spare segment, so that the engine can start on a full disk. Return
+        False if there is none. The next sync recreates it if there is space.
         """
         self._check_usable()
         if not self._spares:
@@ -483,14 +467,11 @@ class WriteAheadLog:
             self._disk_bytes -= oldest.size_bytes
 
     def _rewrite_old_entries(self) -> bool:
-        """Copy old Raft log entries to the end of the write-ahead log, so that its oldest segment
-        file can be deleted. Return whether any entries were copied.
+        """Copy the entries that pin the oldest segment to the end of the log, if they are a small
+        part of it. Return whether any were copied.
 
-        A Raft group may be unable to compact its log, for example because it has no quorum. Without
-        the copy, its entries would keep their segment and all later segments on disk.
-
-        All uncompacted entries of such groups are copied, but only if they occupy a small part of
-        the write-ahead log.
+        Otherwise a group that cannot compact, for example without a quorum, would keep all later
+        segments on disk.
         """
         self._rewrite_did_not_fit = False
         groups, holding = self._stragglers()
@@ -507,12 +488,8 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Select the Raft log entries to copy so that the oldest write-ahead log file can be
-        deleted.
-
-        Return a pair (groups, files). The groups are the Raft groups that still need the oldest
-        file. The files are the log files that hold uncompacted entries of those groups. Both are
-        empty if copying is unnecessary or too expensive.
+        """Return the groups that still need the oldest segment, and the segments with their
+        entries. Both are empty if copying is unnecessary or too expensive.
         """
         if len(self._segments) == 1:
             return frozenset(), []

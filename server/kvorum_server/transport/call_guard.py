@@ -102,10 +102,8 @@ class AuditWriter(Protocol):
 
 
 INTERNAL_TOKEN_SECONDS = 10 * 365 * 86_400
-"""The lifetime, in seconds, of the tokens with which a node forwards requests on behalf of a user.
-
-The lifetime can be long because these tokens are sent only to cluster nodes, and become invalid
-when the user is deleted.
+"""The lifetime of the tokens for forwarded requests. It can be long, because they are sent only to
+nodes and become invalid when the user is deleted.
 """
 
 
@@ -146,12 +144,8 @@ class CallGuard:
         self._write_audit = write_audit
 
     def accounts_version(self) -> object:
-        """Return a version value for caches of authorization decisions. A cache must be cleared
-        when the value changes.
-
-        The value changes when users or roles are modified, and when this node's copy of them
-        becomes too stale to use. It also changes with each second of the cluster's clock, because
-        tokens expire by that clock.
+        """Return a value whose change invalidates cached decisions. It changes with users and
+        roles, when they become too stale, and with each second of log time, by which tokens expire.
         """
         access = self._access
         return access.version, access.log_time // 1000

@@ -31,10 +31,8 @@ from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 BACKLOG = 1024
 """The length of the kernel's accept queue."""
 ACCEPT_BATCH = 16
-"""The maximum number of connections to accept per event loop iteration.
-
-When too many connections are unauthenticated, the node closes the oldest ones. Accepting only a few
-at a time lets a client send its first request before newer connections displace it.
+"""The connections accepted per event loop iteration. A small number lets a client send its first
+request before newer unauthenticated connections displace it.
 """
 ACCEPT_RETRY_SECONDS = 0.1
 """The delay after ``accept`` failed for lack of file descriptors or memory."""
@@ -64,14 +62,9 @@ class End(Protocol):
 
 
 class Listener:
-    """Accepts connections and routes each to the server for its protocol: kvorum's own TCP
-    protocol, HTTP/2 or HTTP/1.1.
+    """Accepts connections and routes each to the server for its protocol.
 
-    `handlers` serves kvorum's own protocol. It maps each method name, such as ``KV/Session``, to a
-    handler. `http` is a factory that returns an asyncio protocol for each HTTP/1.1 connection.
-
-    `unauthenticated` is the object that limits the number and memory of connections whose clients
-    have not authenticated yet.
+    `handlers` serve frames, by method name. `http` creates the protocol of an HTTP/1.1 connection.
     """
 
     def __init__(

@@ -30,11 +30,8 @@ in libnghttp2.
 UNARY: Final = 0
 """The request is exactly one message, which is delivered when the client half-closes."""
 UNARY_OPEN: Final = 1
-"""The kind of gRPC call whose single request message is handled as soon as it has arrived, even if
-the client has not half-closed the stream.
-
-kvorum's client library needs this, because it keeps its side of the stream open while it waits for
-the response.
+"""A call whose single request is handled without waiting for the half-close. The client library
+keeps its side open until the response.
 """
 STREAMING: Final = 2
 """The kind of gRPC call in which the client sends any number of messages. Each message is passed to
@@ -456,10 +453,8 @@ class Call:
             self.counts.ended[status.value] += 1
 
     def _end(self, queued_bytes: int) -> None:
-        """Mark the call as finished, detach its handler and release the memory of its request.
-
-        `queued_bytes` is the size of the final response data that the caller has just queued for
-        sending. It is added to the connection's count of unsent bytes.
+        """Finish the call, detach its handler and release its request's memory. `queued_bytes` of
+        final response data are added to the connection's unsent bytes.
         """
         context = self._context
         self.is_over, self.handler, self._buffer = True, None, None

@@ -42,16 +42,11 @@ TICK_SECONDS: Final = 0.25
 STALL_TICKS: Final = 4
 """Ticks between checks for replies that the client does not read."""
 STALL_CHECKS_MAX: Final = 5
-"""The number of consecutive checks (one per second) for which the server tolerates a client that
-does not read its response. After that, the server resets the HTTP/2 stream if the node is short of
+"""The checks, one per second, after which an unread response is reset if the node is short of
 memory for responses.
 """
 PENALTY_TICKS: Final = 240
-"""The duration, in timer ticks, of the penalty for a client that stopped reading a response.
-
-The penalty starts when the server resets the response's HTTP/2 stream. During the penalty, the
-connection has a stricter memory limit for large responses.
-"""
+"""How long a connection has a stricter limit for large responses after an unread one was reset."""
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
 SILENCE_TICKS_MAX: Final = 120
@@ -194,13 +189,10 @@ class Http2Connection:
         return data
 
     def _queue_follow_ups(self) -> bool:
-        """Queue the pending HTTP/2 control frames, and return whether any were pending.
+        """Queue the PING that follows a GOAWAY and the RST_STREAMs that follow early responses.
+        Return whether there were any.
 
-        The frames are a PING that follows the announcement of a shutdown (GOAWAY), and an
-        RST_STREAM that follows the response to a client that is still sending.
-
-        The caller must first empty the HTTP/2 library's output queue with :meth:`_drain_engine`.
-        Otherwise these frames would be sent before the GOAWAY or the response.
+        Call :meth:`_drain_engine` first, or they would overtake the frames that they must follow.
         """
         if not (self._needs_shutdown_ping or self._context.half_open):
             return False
@@ -270,10 +262,8 @@ class Http2Connection:
                 call.fail(BadRequest(Status.DEADLINE_EXCEEDED, message, "DEADLINE_EXCEEDED"))
 
     def _end_stalled_calls(self) -> None:
-        """Reset the calls whose client has stopped reading, if the node has reached its memory
-        limit for unsent replies. Close the whole connection if it has stalled too.
-
-        Call this method periodically, because it measures the progress since its previous run.
+        """If the node's memory for replies is exhausted, reset the calls that were not read since
+        the previous run, and close the connection if it has stalled too.
         """
         outbox = self.outbox
         stalled = outbox.find_stalled(self._calls, STALL_CHECKS_MAX)
@@ -294,11 +284,8 @@ class Http2Connection:
     # --- Shutdown ---
 
     def begin_shutdown(self) -> None:
-        """Start a graceful shutdown: send an HTTP/2 GOAWAY that asks the client to start no more
-        calls. Calls that are already in flight are still served.
-
-        A PING follows the GOAWAY. When the client acknowledges that PING, it has seen the GOAWAY,
-        so every call that it started has arrived.
+        """Send a GOAWAY that asks the client to start no more calls, and then a PING. Its
+        acknowledgement proves that all of the client's calls have arrived.
         """
         if not (self.is_closed or self._has_sent_notice):
             self._has_sent_notice = self._needs_shutdown_ping = True
@@ -321,10 +308,8 @@ class Http2Connection:
 
     @property
     def is_drained(self) -> bool:
-        """Whether a graceful shutdown can stop waiting for this connection.
-
-        This is true if the connection is closed. It is also true if the final GOAWAY was sent and
-        only bidirectional streams remain, because such streams may stay open indefinitely.
+        """Whether the connection is closed, or has sent its final GOAWAY and has only bidirectional
+        streams, which may stay open indefinitely.
         """
         return self.is_closed or (
             self._has_sent_goaway and all(call.kind == STREAMING for call in self._calls.values())

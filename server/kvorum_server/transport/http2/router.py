@@ -30,20 +30,16 @@ AUTHORIZATIONS_MAX: Final = 256
 CREDENTIALS_BYTES_MAX: Final = 1024
 """Longer credentials are truncated before they are cached. No valid token is that long."""
 CALL_OVERHEAD_BYTES: Final = 16 << 10
-"""A fixed estimate of the memory, in bytes, that a non-gRPC request or a call of a public gRPC
-method (one that never needs a login) uses. It counts against the node's memory limit for requests,
-which caps the number of such open calls.
+"""The estimated memory of a non-gRPC request or a public gRPC call. Counting it against the limit
+for requests caps the number of such calls.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A gRPC method that the server offers. The field ``bind`` creates the method's handlers:
-    ``bind(caller)(call)`` returns the handler for one call from the client `caller`.
+    """A gRPC method. ``bind(caller)(call)`` returns the handler of one call.
 
-    ``explain`` is an optional function that converts an authorization error to a gRPC status and
-    message. For example, etcd's methods use it to return the errors that etcd clients expect. If it
-    is None, kvorum's own status and message are sent.
+    ``explain``, if set, converts an authorization error to a status and message, such as etcd's.
     """
 
     bind: Callable[[RemoteCaller], OpenCall]
