@@ -28,6 +28,7 @@ from kvorum_server.storage.rows import (
     DamagedRows,
     Table,
     escape,
+    is_single_key,
     table_end,
     table_prefix,
     table_range,
@@ -212,8 +213,9 @@ class History:
 
 def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the current rows in the range of `query`, without reading large values."""
-    start, end = table_range(space, Table.CURRENT, query.key, query.range_end)
-    if not query.range_end:  # unlike a scan, a get uses Bloom filters and prefetched rows
+    key, range_end = query.key, query.range_end
+    start, end = table_range(space, Table.CURRENT, key, range_end)
+    if is_single_key(key, range_end):  # unlike a scan, a get uses Bloom filters
         row = view.get(start)
         return iter(() if row is None else ((start, row),))
     return view.scan(start, end, reverse=query.reverse) if start < end else iter(())

@@ -29,7 +29,14 @@ from kvorum_server.kv.rejection import Rejection, duplicate_key
 from kvorum_server.kv.scan import Budget, Page
 from kvorum_server.kv.sweep import Sweep, too_large
 from kvorum_server.storage.engine import RowSource
-from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_prefix, unescape
+from kvorum_server.storage.rows import (
+    PREFIX_BYTES,
+    Table,
+    escape,
+    is_single_key,
+    table_prefix,
+    unescape,
+)
 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
@@ -310,16 +317,17 @@ class Operations:
         elif self._locks.held:
             self._locks.check_read_range(query.key, query.range_end)
         page = Page(query, versions.revision_so_far, result, budget, versions.values(self._overlay))
+        key, version = query.key, None
         if query.revision:
-            version = self._history.version_at(
-                self._overlay, query.key, query.revision, versions.pending
-            )
-            if version is not None:
-                page.take(table_prefix(versions.space, Table.CURRENT) + escape(query.key), version)
+            version = self._history.version_at(self._overlay, key, query.revision, versions.pending)
+        elif is_single_key(key, query.range_end) and not self._sweep.pending:
+            version = versions.head(key)
         else:
             for row_key, row in self._sweep.rows(query):
                 if not page.take(row_key, row):
                     break
+        if version is not None:
+            page.take(table_prefix(versions.space, Table.CURRENT) + escape(key), version)
         page.finish()
 
 

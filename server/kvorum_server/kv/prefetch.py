@@ -31,6 +31,7 @@ from kvorum_server.storage.rows import (
     PREFIX_BYTES,
     Table,
     escape,
+    is_single_key,
     table_end,
     table_prefix,
     table_range,
@@ -58,6 +59,7 @@ class Scan:
     __slots__ = (
         "bytes_left",
         "end",
+        "found",
         "needs_values",
         "reverse",
         "rows",
@@ -76,6 +78,7 @@ class Scan:
         self.needs_values = False
         self.reverse = False
         self.rows: Iterator[tuple[bytes, bytes]] | None = None
+        self.found: list[tuple[bytes, bytes]] = []
 
 
 class Prefetcher:
@@ -98,7 +101,8 @@ class Prefetcher:
         self.blocking_reads_max = config.apply_commands_max // COMMANDS_PER_READ
         self._leases = leases
         self._config = config
-        self._keys: list[tuple[bytes, bool]] = []
+        self._keys: dict[bytes, bool] = {}
+        """Whether the value of each key is needed."""
         self._scans: list[Scan] = []
 
     def start(self, requests: Sequence[Submission | Query]) -> "Prefetch | None":
@@ -109,20 +113,24 @@ class Prefetcher:
             else:
                 self._add_command(request)
         keys, scans = self._keys, self._scans
-        self._keys, self._scans = [], []
+        self._keys, self._scans = {}, []
         rows = len(keys)
         for scan in scans:
             rows += scan.rows_left
         if rows <= self.blocking_reads_max:
             return None
         prefetch = Prefetch(self, scans)
-        for key, needs_value in keys:
+        for key, needs_value in keys.items():
             prefetch.add(self.current_prefix + escape(key), needs_value)
         return prefetch
 
+    def _add_key(self, key: bytes, needs_value: bool) -> None:
+        if needs_value or key not in self._keys:
+            self._keys[key] = needs_value
+
     def _add_query(self, query: Query) -> None:
         if query.HasField("get"):
-            self._keys.append((query.get.key, True))
+            self._add_key(query.get.key, True)
         elif query.HasField("txn"):
             self._add_txn(query.txn)
         elif query.HasField("validate"):
@@ -143,11 +151,11 @@ class Prefetcher:
     def _add_step(self, step: Submission | Operation, arm: str | None) -> None:
         if arm == "put":
             put = step.put
-            self._keys.append((put.key, put.previous or put.ignore_value))
+            self._add_key(put.key, put.previous or put.ignore_value)
         elif arm == "delete":
-            self._keys.append((step.delete.key, step.delete.previous))
+            self._add_key(step.delete.key, step.delete.previous)
         elif arm == "increment":
-            self._keys.append((step.increment.key, True))
+            self._add_key(step.increment.key, True)
         elif arm == "delete_range":
             delete = step.delete_range
             is_whole = delete.atomic and not delete.previous
@@ -169,7 +177,7 @@ class Prefetcher:
 
     def _add_part(self, part: TransactionPart) -> None:
         for read in part.reads[:]:
-            self._keys.append((read.key, False))
+            self._add_key(read.key, False)
         for scan in part.scans[:]:
             self._add_range(scan.key, scan.range_end, False)
         self._add_operations(part.writes[:])
@@ -200,8 +208,8 @@ class Prefetcher:
     def _add_range(
         self, key: bytes, range_end: bytes, needs_values: bool, is_whole: bool = False
     ) -> Scan | None:
-        if not range_end:
-            self._keys.append((key, needs_values))
+        if is_single_key(key, range_end):
+            self._add_key(key, needs_values)
             return None
         start, end = table_range(self.space, Table.CURRENT, key, range_end)
         scan = Scan(start, end, self._config.range_keys_max)
@@ -229,6 +237,8 @@ class Prefetch:
         self._source = source
         self._scans = deque(scans)
         self._rows: dict[bytes, bytes | None] = {}
+        self._ranges: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] = {}
+        """The current rows of each [start, end) that was read completely."""
         self._held_bytes = 0
         self._announced_bytes = 0
         """The size of the large values that were added, which is known before they are read."""
@@ -283,12 +293,15 @@ class Prefetch:
         if scan.rows is None:
             if time_slice.is_over():
                 return False
+            self.attach()  # another request may have the same range
             scan.rows = self._source.overlay.scan(scan.start, scan.end, reverse=scan.reverse)
+            self.detach()
         for row_key, row in scan.rows:
             if scan.rows_left <= 0 or scan.bytes_left <= 0:
                 scan.warm_left -= key_weight(row)
             elif row_key.startswith(prefix):
                 self._keep(row_key, row, scan.needs_values)
+                scan.found.append((row_key, row))
                 scan.bytes_left -= _size_of(row) if scan.needs_values else len(row)
             elif row_key[PREFIX_BYTES - 1] == Table.LEASE_KEY:
                 self.add(prefix + row_key[PREFIX_BYTES + LEASE_ID.size :], False)
@@ -299,6 +312,8 @@ class Prefetch:
                 break
             if time_slice.is_over():
                 return False
+        if scan.rows_left > 0 and scan.bytes_left > 0 and scan.start.startswith(prefix):
+            self._ranges[scan.start, scan.end] = scan.found[::-1] if scan.reverse else scan.found
         return True
 
     def _keep(self, row_key: bytes, row: bytes | None, needs_value: bool) -> None:
@@ -334,10 +349,11 @@ class Prefetch:
     def attach(self) -> None:
         """Let the state machine use the rows until ``detach``."""
         self._source.overlay.prefetched = self._rows
+        self._source.overlay.prefetched_ranges = self._ranges
 
     def detach(self) -> None:
         """Undo ``attach``."""
-        self._source.overlay.prefetched = None
+        self._source.overlay.prefetched = self._source.overlay.prefetched_ranges = None
 
 
 def _size_of(row: bytes) -> int:

@@ -39,6 +39,7 @@ from kvorum_server.kv.admission import check_command_lengths
 from kvorum_server.kv.locks import locked
 from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.state_machine import StateMachine
+from kvorum_server.storage.rows import is_single_key
 
 QUEUE_PREFIX = b"\x00queue\x00"
 JOB_TXNS = (["lease_grant", "put"], ["put", "delete", "increment", "range"])
@@ -455,24 +456,25 @@ class Batcher:
 
     def _weight_of_txn(self, txn: Txn) -> int:
         """Estimate the maximum number of keys that `txn` touches, counting both branches."""
-        weight = 1 + len(txn.compares) + len(txn.success) + len(txn.failure)
-        touched = sum(self._range_weight for compare in txn.compares if compare.range_end)
-        for branch in (txn.success, txn.failure):
-            for operation in branch:
-                match operation.WhichOneof("operation"):
-                    case "txn":
-                        weight += self._weight_of_txn(operation.txn)
-                    case "lease_keep_alive":
-                        weight += len(operation.lease_keep_alive.leases)
-                    case "lease_revoke":
-                        touched += self._lease_keys(operation.lease_revoke.lease)
-                    case "range" if operation.range.range_end:
-                        query = operation.range
+        compares, operations = txn.compares[:], txn.success[:] + txn.failure[:]
+        weight = 1 + len(compares) + len(operations)
+        touched = sum(self._range_weight for compare in compares if compare.range_end)
+        for operation in operations:
+            match operation.WhichOneof("operation"):
+                case "txn":
+                    weight += self._weight_of_txn(operation.txn)
+                case "lease_keep_alive":
+                    weight += len(operation.lease_keep_alive.leases)
+                case "lease_revoke":
+                    touched += self._lease_keys(operation.lease_revoke.lease)
+                case "range":
+                    query = operation.range
+                    if not is_single_key(query.key, query.range_end):
                         touched += (not query.count_only and query.limit) or self._range_weight
-                    case "delete_range" if operation.delete_range.range_end:
-                        touched += self._range_weight
-                        if operation.delete_range.atomic:
-                            weight += self._sweep_weight
+                case "delete_range" if operation.delete_range.range_end:
+                    touched += self._range_weight
+                    if operation.delete_range.atomic:
+                        weight += self._sweep_weight
         # `range_keys_max` limits the total for all ranges of a transaction, not each range.
         return weight + min(touched, self._range_weight)
 

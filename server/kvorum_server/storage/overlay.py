@@ -26,7 +26,7 @@ class Overlay:
     b'3'
     """
 
-    __slots__ = ("_keys", "_rows", "engine", "prefetched")
+    __slots__ = ("_keys", "_rows", "engine", "prefetched", "prefetched_ranges")
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -34,6 +34,8 @@ class Overlay:
         self._keys: list[bytes] | None = None
         self.prefetched: dict[bytes, bytes | None] | None = None
         """Current rows that were read for the entry or query that is running, or None."""
+        self.prefetched_ranges: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] | None = None
+        """Likewise, all rows of some ranges, by (start, end)."""
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -75,7 +77,11 @@ class Overlay:
         if self._keys is None:
             self._keys = sorted(self._rows)
         changed = self._keys[bisect_left(self._keys, start) : bisect_left(self._keys, end)]
-        below = self.engine.scan(start, end, reverse=reverse)
+        rows = self.prefetched_ranges.get((start, end)) if self.prefetched_ranges else None
+        if rows is None:
+            below = self.engine.scan(start, end, reverse=reverse)
+        else:
+            below = iter(rows[::-1] if reverse else rows)
         if not changed:
             return below
         if reverse:

@@ -145,6 +145,11 @@ def unescape(escaped: bytes) -> bytes:
     return escaped[:-2].replace(b"\x00\xff", b"\x00")
 
 
+def is_single_key(key: bytes, range_end: bytes) -> bool:
+    """Return whether a client's range can contain only `key`."""
+    return not range_end or (bool(key) and range_end == key + b"\x00")
+
+
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     """Return the row keys [start, end) of a client's range; empty if start >= end.
 
