@@ -389,6 +389,8 @@ class Batcher:
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
         self._lease_keys = lease_keys
         self.batches: list[Batch] = []
+        self.commands = self.size = 0
+        """The totals of ``batches``."""
 
     def add(self, connection: int, admitted: Admitted) -> None:
         """Queue one client's validated commands, to be appended to the Raft log. `connection` is
@@ -415,6 +417,8 @@ class Batcher:
         batch.encoded.append(admitted.encoded)
         batch.size += len(admitted.encoded)
         batch.weight += weight
+        self.commands += len(operations)
+        self.size += len(admitted.encoded)
 
     def _batch_that_fits(self, weight: int, size: int) -> Batch:
         if self.batches:
@@ -483,4 +487,5 @@ class Batcher:
         new list.
         """
         batches, self.batches = self.batches, []
+        self.commands = self.size = 0
         return batches

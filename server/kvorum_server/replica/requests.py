@@ -57,8 +57,8 @@ FAST_COMMIT_MS = 5
 FAST_COMMIT_AGE_MS = 1000
 """Commits count as fast if one has taken at most ``FAST_COMMIT_MS`` within this time."""
 
-COLLECTED_WEIGHT_MAX = 64
-"""The weight of a batch from which the fixed cost of an entry no longer matters."""
+COLLECTED_COMMANDS_MAX = 64
+"""The number of commands from which the fixed cost of replication no longer matters."""
 
 THIS_NODE = 0
 """The connection id of the node's own commands. Client connections start at 1."""
@@ -266,7 +266,7 @@ class Requests:
         """Whether there is work for the next timer tick. That work is appending postponed
         transaction commands to the log, or retrying queries that are blocked by locks.
         """
-        has_commands = self.follow_ups or self._postponed or self._batcher.batches
+        has_commands = self.follow_ups or self._postponed or self._has_batches
         return bool(has_commands) or self.reads.has_blocked
 
     def tick(self, outbox: Outbox) -> None:
@@ -277,7 +277,7 @@ class Requests:
             self._replica.reply(connection, [request], [_not_leader(self._replica)], outbox)
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
-        self._batch_is_due = bool(self._batcher.batches)
+        self._batch_is_due = self._has_batches
 
     def _reply(
         self,
@@ -328,10 +328,13 @@ class Requests:
         return bool(
             self._own_new
             or self._follow_ups_are_due
-            or (self._batcher.batches and not self._is_collecting())
-            or self._urgent.batches
+            or (self._has_batches and not self._is_collecting())
             or self.reads.has_new
         )
+
+    @property
+    def _has_batches(self) -> bool:
+        return bool(self._batcher.batches or self._urgent.batches)
 
     def _is_collecting(self) -> bool:
         """Return whether the new commands should wait until the log is committed, or for a tick.
@@ -339,12 +342,12 @@ class Requests:
         Each entry costs messages and a sync on every replica, so commands that arrive one by one
         are cheaper together. With slow commits, entries are pipelined instead.
         """
-        consensus, batches = self._replica.consensus, self._batcher.batches
+        consensus = self._replica.consensus
         return (
-            len(batches) == 1
-            and consensus.commit < consensus.log.last_index
+            consensus.commit < consensus.log.last_index
             and consensus.now_ms < self._commits_are_fast_until
-            and batches[0].weight < COLLECTED_WEIGHT_MAX
+            and self._batcher.commands + self._urgent.commands < COLLECTED_COMMANDS_MAX
+            and self._batcher.size < self._config.entry_bytes_max
             and self._replica.is_leader
             and not (self._batch_is_due or self.stopping)
         )
@@ -364,17 +367,17 @@ class Requests:
         4. The node's own maintenance commands, such as lease expiry. They go last so that a lease
            survives if it is renewed just as it is due to expire.
         """
-        self._batch_is_due |= bool(self._own_new)
+        self._batch_is_due |= bool(self._own_new) or self._follow_ups_are_due or self._log_was_full
         for admitted in self._own_new:
             self._batcher.add(THIS_NODE, admitted)
         self._own_new.clear()
-        for batch in self._urgent.take():
-            self._propose_batch(level, batch, outbox)
-        if self._follow_ups_are_due or self._log_was_full:
-            self._follow_ups_are_due = False
-            self._propose_follow_ups(level, outbox)
         if not self._is_collecting():
             self._batch_is_due = False
+            for batch in self._urgent.take():
+                self._propose_batch(level, batch, outbox)
+            if self._follow_ups_are_due or self._log_was_full:
+                self._follow_ups_are_due = False
+                self._propose_follow_ups(level, outbox)
             for batch in self._batcher.take():
                 self._propose_batch(level, batch, outbox)
         if self.reads.has_new:
@@ -489,7 +492,7 @@ class Requests:
         for pending in self._pending.values():
             results = [result] * len(pending.batch.submissions)
             self.reply_to_batch(pending.batch, results, outbox)
-        for batch in self._batcher.take():
+        for batch in self._urgent.take() + self._batcher.take():
             self._reject_batch(batch, ProposeRejection.NOT_LEADER, outbox)
         for connection, admitted in self._postponed:
             results = [_not_leader(replica)] * len(admitted.ids)

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import Received, Ticked
-from kvorum_server.replica.requests import COLLECTED_WEIGHT_MAX, FAST_COMMIT_AGE_MS
+from kvorum_server.replica.requests import COLLECTED_COMMANDS_MAX, FAST_COMMIT_AGE_MS
 from kvorum_server.types import Envelope, HeartbeatResponse
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, put, trio
 
@@ -47,7 +47,7 @@ def test_collected_commands_are_appended_without_a_commit(cause):
     if cause == "tick":
         leader.turn(Ticked(leader.free_bytes))
     else:
-        leader.propose(*[put(b"next")] * COLLECTED_WEIGHT_MAX)
+        leader.propose(*[put(b"next")] * COLLECTED_COMMANDS_MAX)
     assert last_index(leader) == before + 1
 
 
