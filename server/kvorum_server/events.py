@@ -103,7 +103,21 @@ class Queried:
     group: GroupId
     ids: tuple[int, ...]
     queries: tuple[Query, ...]
-    identity: Identity | None = None
+    identity: Identity | None
+
+    def __init__(
+        self,
+        connection: int,
+        group: GroupId,
+        ids: tuple[int, ...],
+        queries: tuple[Query, ...],
+        identity: Identity | None = None,
+    ) -> None:
+        self.connection = connection
+        self.group = group
+        self.ids = ids
+        self.queries = queries
+        self.identity = identity
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,6 +305,24 @@ class Reply:
     log_time: int
     revision: int
 
+    def __init__(
+        self,
+        connection: int,
+        group: GroupId,
+        ids: list[int],
+        results: list[bytes],
+        term: int,
+        log_time: int,
+        revision: int,
+    ) -> None:
+        self.connection = connection
+        self.group = group
+        self.ids = ids
+        self.results = results
+        self.term = term
+        self.log_time = log_time
+        self.revision = revision
+
 
 class Watched:
     """Watch output for one client connection: events, progress notifications and errors that the
@@ -345,8 +377,30 @@ class Served:
     """The first request that was recorded in this batch. The slow request log shows this request's
     key if the requests in the batch took too long.
     """
-    count: int = 0
-    refused: int = 0
+    count: int
+    refused: int
+
+    def __init__(
+        self,
+        group: GroupId,
+        operation: str,
+        arrived_at: float,
+        taken_at: float,
+        durable_at: float,
+        agreed_at: float,
+        example: Submission | Query,
+        count: int = 0,
+        refused: int = 0,
+    ) -> None:
+        self.group = group
+        self.operation = operation
+        self.arrived_at = arrived_at
+        self.taken_at = taken_at
+        self.durable_at = durable_at
+        self.agreed_at = agreed_at
+        self.example = example
+        self.count = count
+        self.refused = refused
 
 
 class Effects:

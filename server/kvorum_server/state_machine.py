@@ -72,12 +72,34 @@ class MachineStatus:
     compacted_revision: int
     sessions: int
     leases: int
-    transactions: int = 0
+    transactions: int
     """Number of transactions that hold locks and whose outcome this group does not know yet."""
-    oldest_transaction_since: int | None = None
+    oldest_transaction_since: int | None
     """The time at which the oldest unresolved transaction acquired its locks in this group, or None
     if there is none. It is a log entry timestamp in milliseconds.
     """
+
+    def __init__(
+        self,
+        applied_index: int,
+        applied_term: int,
+        log_time: int,
+        revision: int,
+        compacted_revision: int,
+        sessions: int,
+        leases: int,
+        transactions: int = 0,
+        oldest_transaction_since: int | None = None,
+    ) -> None:
+        self.applied_index = applied_index
+        self.applied_term = applied_term
+        self.log_time = log_time
+        self.revision = revision
+        self.compacted_revision = compacted_revision
+        self.sessions = sessions
+        self.leases = leases
+        self.transactions = transactions
+        self.oldest_transaction_since = oldest_transaction_since
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,7 +112,11 @@ def main() -> None:
         multi_file=True,
     )
     for extension in extensions:
-        extension.extra_compile_args = [*extension.extra_compile_args, "-fvisibility=hidden"]
+        extension.extra_compile_args = [
+            *extension.extra_compile_args,
+            "-fvisibility=hidden",
+            "-fno-plt",
+        ]
     setup(
         ext_modules=extensions,
         packages=[],

@@ -25,7 +25,6 @@ requests count the same; ``replica/reads.py`` and ``replica/batching.py`` limit 
 does at a time.
 """
 
-from dataclasses import dataclass
 from typing import TypeAlias
 
 from kvorum_server.replica.batching import retry_after_ms
@@ -36,12 +35,12 @@ string for a gRPC connection.
 """
 
 
-@dataclass(slots=True)
 class InFlight:
     """The number and total size of unanswered requests."""
 
-    requests: int = 0
-    size_bytes: int = 0
+    def __init__(self) -> None:
+        self.requests = 0
+        self.size_bytes = 0
 
     def shrink(self, requests: int) -> None:
         """Reduce the number of in-flight requests by `requests`. Reduce their total size in the
@@ -76,8 +75,9 @@ class FairShareLimiter:
         """Count new requests of `connection` as in flight, and return True. If the limit on
         requests in flight does not allow them, count nothing and return False.
         """
-        has_capacity = self._has_urgent_capacity if urgent else self._has_capacity
-        if not has_capacity(connection, requests, size_bytes):
+        if not self._has_capacity(connection, requests, size_bytes) and not (
+            urgent and self._has_urgent_capacity(requests, size_bytes)
+        ):
             return False
         usage = self._usage_by_connection.get(connection)
         if usage is None:
@@ -102,12 +102,12 @@ class FairShareLimiter:
             and held.size_bytes + size_bytes <= self._bytes_max // share_count
         )
 
-    def _has_urgent_capacity(self, connection: Connection, requests: int, size_bytes: int) -> bool:
+    def _has_urgent_capacity(self, requests: int, size_bytes: int) -> bool:
         """Return whether urgent requests (lease renewals) can be admitted. Their limit is twice
         that of other requests.
         """
         total = self._total
-        return self._has_capacity(connection, requests, size_bytes) or (
+        return (
             total.requests + requests <= 2 * self._requests_max
             and total.size_bytes + size_bytes <= 2 * self._bytes_max
         )

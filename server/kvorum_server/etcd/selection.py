@@ -105,7 +105,7 @@ class Selection:
             response.MergeFromString(encoded)
             self.size_bytes += len(encoded) + page.count * ITEM_OVERHEAD_BYTES * bool(encoded)
             return
-        items: Sequence[wire.Item] = page.items
+        items: Sequence[wire.Item] = page.items[:]
         if self._has_filters:
             items = [item for item in items if self._matches(item)]
         if self._sort_field:

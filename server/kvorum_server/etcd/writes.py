@@ -74,11 +74,11 @@ def fill_txn(txn: wire.Txn, request: etcd.TxnRequest, keyspace: Keyspace) -> Non
     EtcdError if `request` is invalid.
     """
     txn.SetInParent()
-    for compare in request.compare:
+    for compare in request.compare[:]:
         _fill_compare(txn.compares.add(), compare, keyspace)
-    for operation in request.success:
+    for operation in request.success[:]:
         _fill_operation(txn.success.add(), operation, keyspace)
-    for operation in request.failure:
+    for operation in request.failure[:]:
         _fill_operation(txn.failure.add(), operation, keyspace)
 
 
@@ -130,7 +130,7 @@ def _fill_range(query: wire.Range, request: etcd.RangeRequest, keyspace: Keyspac
 def operations_of(request: etcd.TxnRequest) -> list[etcd.RequestOp]:
     """Return the operations in both branches of `request`, with nested txns flattened."""
     found: list[etcd.RequestOp] = []
-    for operation in (*request.success, *request.failure):
+    for operation in request.success[:] + request.failure[:]:
         is_txn = operation.HasField("request_txn")
         found += operations_of(operation.request_txn) if is_txn else [operation]
     return found
@@ -166,7 +166,7 @@ def add_deleted(
     any previous values.
     """
     response.deleted += result.deleted
-    for item in result.previous:
+    for item in result.previous[:]:
         keyspace.fill_key_value(response.prev_kvs.add(), item)
 
 
@@ -223,7 +223,7 @@ class TxnConversion:
         response.succeeded = result.succeeded
         response.header.SetInParent()
         branch = request.success if result.succeeded else request.failure
-        for index, operation in enumerate(branch):
+        for index, operation in enumerate(branch[:]):
             one, target = result.results[index], response.responses.add()
             kind = operation.WhichOneof("request")
             if kind == "request_put":

@@ -56,6 +56,8 @@ is higher.
 VALIDATED_READS_MAX = 1 << 18
 """The further reads in a read-only transaction: as many as fit in the client library's 2 MiB."""
 
+RELATIONS = frozenset(Compare.Relation.values())
+
 
 class Admission:
     """Validates client commands against a node's limits before they are appended to the log.
@@ -204,18 +206,17 @@ class Admission:
         self._request(txn.ByteSize())
         count_txn(txn, self._config)
         self._txn_contents(txn)
-        _written(txn.success)
-        _written(txn.failure)
+        _written(txn.success[:])
+        _written(txn.failure[:])
 
     def _txn_contents(self, txn: Txn) -> None:
-        for compare in txn.compares:
+        for compare in txn.compares[:]:
             self._compare(compare)
-        for branch in (txn.success, txn.failure):
-            for operation in branch:
-                if operation.HasField("txn"):
-                    self._txn_contents(operation.txn)
-                else:
-                    self._operation(operation)
+        for operation in txn.success[:] + txn.failure[:]:
+            if operation.HasField("txn"):
+                self._txn_contents(operation.txn)
+            else:
+                self._operation(operation)
 
     def _compare(self, compare: Compare) -> None:
         self._range(compare.key, compare.range_end)
@@ -227,7 +228,7 @@ class Admission:
                     "lease"
                 ),
             )
-        if compare.relation not in Compare.Relation.values():
+        if compare.relation not in RELATIONS:
             raise Rejection(
                 ErrorCode.MALFORMED,
                 (
@@ -278,12 +279,12 @@ class Admission:
         """
         self._request(part.ByteSize())
         _count_part(part, self._config.transaction_keys_max)
-        for read in part.reads:
+        for read in part.reads[:]:
             self._range(read.key, b"")
-        for scan in part.scans:
+        for scan in part.scans[:]:
             self._range(scan.key, scan.range_end)
         written = set()
-        for operation in part.writes:
+        for operation in part.writes[:]:
             match operation.WhichOneof("operation"):
                 case "put":
                     key = operation.put.key

@@ -10,7 +10,9 @@ The cached rows of a deleted replica are not removed explicitly. They are never 
 a running node never reuses a prefix, so they are evicted eventually.
 """
 
-ROW_OVERHEAD_BYTES = 160
+from typing import Final
+
+ROW_OVERHEAD_BYTES: Final = 160
 """Approximate memory overhead of one dictionary entry and two bytes objects."""
 
 

@@ -277,9 +277,10 @@ class LeaseTable:
         lease = self.find_own(identity)
         if lease is None or lease.is_ending:
             return 0
-        owner = lease.owner or self.user
-        self._set(identity, lease._replace(deadline=self.stamp + lease.ttl_ms, owner=owner))
-        return lease.ttl_ms
+        ttl_ms, _, _, is_private, keys, owner = lease
+        deadline, owner = self.stamp + ttl_ms, owner or self.user
+        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, keys, owner))
+        return ttl_ms
 
     def end(self, identity: int) -> None:
         """Mark the lease with the id `identity` as expired or revoked. It can then no longer be

@@ -9,6 +9,7 @@ overwritten.
 """
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range
 from kvorum_server.kv.cache import RowCache
@@ -55,16 +56,16 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-NOT_CACHED = b""
+NOT_CACHED: Final = b""
 """The sentinel for a cache miss. It is the empty byte string, which is never a valid row."""
 
-FIRST_KEY = b"\x01"
+FIRST_KEY: Final = b"\x01"
 """The first user key. Lower keys are reserved for the client library's locks and queues."""
 
-FIRST_REVISION = 1
+FIRST_REVISION: Final = 1
 """The revision of an empty group."""
 
-DELETION_BYTES = 128
+DELETION_BYTES: Final = 128
 """The approximate size of the event and two history rows of a delete, without key and value."""
 
 

@@ -226,7 +226,7 @@ class Operations:
         """Renew leases. A lease that is missing or being deleted gets a TTL of 0, not an error."""
         response = result.lease_keep_alive
         response.SetInParent()
-        response.ttl_ms.extend(map(self._leases.renew, renewal.leases))
+        response.ttl_ms.extend([self._leases.renew(lease) for lease in renewal.leases[:]])
 
     def lease_revoke(
         self, revoke: LeaseRevoke, result: Result, budget: Budget, *, whole: bool = False

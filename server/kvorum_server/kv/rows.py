@@ -69,103 +69,104 @@ Integers are big-endian so that they sort correctly. A golden file tests these f
 
 import enum
 import struct
+from typing import Final
 
-CHUNK_BYTES = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 """The size limit, in bytes, for packing several watch events into one storage row.
 
 An event that exceeds the limit by itself is stored alone in a larger row.
 """
 
-VERSION = struct.Struct(">qqqqHI")
+VERSION: Final = struct.Struct(">qqqqHI")
 """A version's header: create revision, mod revision, version counter, lease id, and the chunk and
 byte offset of the event that wrote it.
 """
 
-SUMMARY = struct.Struct(">qqqq")
+SUMMARY: Final = struct.Struct(">qqqq")
 """The layout of a key's metadata when its value is large and stored separately: create revision,
 mod revision, version counter and lease id.
 
 These are also the first fields of the header of every stored value.
 """
 
-EVENT = struct.Struct(">qII")
+EVENT: Final = struct.Struct(">qII")
 """An event's header: previous revision (0 if none), key length, and length of the new version."""
 
-EVENT_ROW = struct.Struct(">Q")
+EVENT_ROW: Final = struct.Struct(">Q")
 """An event row's header: the entry's stamp, plus ``HAS_TRAILER`` if the row ends with a trailer and
 its length.
 """
 
-HAS_TRAILER = 1 << 63
-TRAILER_LENGTH = struct.Struct(">I")
+HAS_TRAILER: Final = 1 << 63
+TRAILER_LENGTH: Final = struct.Struct(">I")
 
-EVENT_KEY = struct.Struct(">qH")
+EVENT_KEY: Final = struct.Struct(">qH")
 """An event row's key: the last revision that its entry wrote, and the chunk number."""
 
-REVISION = struct.Struct(">q")
+REVISION: Final = struct.Struct(">q")
 
-POINTER = struct.Struct(">BqHI")
+POINTER: Final = struct.Struct(">BqHI")
 """A pointer: ``HistoryKind.POINTER``, the revision that replaced the value, and the chunk and byte
 offset of its event.
 """
 
-SESSION_KEY = struct.Struct(">QQ")
+SESSION_KEY: Final = struct.Struct(">QQ")
 """The key of a session row: the session id and the index of the log entry that wrote it."""
 
-SESSION_ROW = struct.Struct(">QQI")
+SESSION_ROW: Final = struct.Struct(">QQI")
 """A session row's header: stamp, ``acknowledged_below`` and the number of results."""
 
-SESSION_RESULT = struct.Struct(">QI")
+SESSION_RESULT: Final = struct.Struct(">QI")
 """The ``struct`` format of the header that precedes each stored result of a client's command.
 
 The fields are the command's sequence number in the client's session, and the length of the result.
 """
 
-LEASE_ID = struct.Struct(">Q")
+LEASE_ID: Final = struct.Struct(">Q")
 """The layout of a lease id within a storage key."""
 
-LEASE_ROW = struct.Struct(">qq??")
+LEASE_ROW: Final = struct.Struct(">qq??")
 """The layout of a stored lease.
 
 The fields are the TTL (ms), the deadline (ms), whether the lease has expired or was revoked, and
 whether the server created it for a single put with a TTL.
 """
 
-OWNER = struct.Struct(">Q")
+OWNER: Final = struct.Struct(">Q")
 """The ``struct`` format of the owner's user id, an optional last field of a stored session or
 lease.
 """
 
-PREPARED_ROW = struct.Struct(">Q")
+PREPARED_ROW: Final = struct.Struct(">Q")
 """A prepared row's header: the stamp of the entry that acquired the locks. The ``Prepare`` message
 follows, with each increment replaced by a put of its result.
 """
 
-DECIDED_KEY = struct.Struct(">Q16s")
+DECIDED_KEY: Final = struct.Struct(">Q16s")
 """The layout of the storage key of a transaction's outcome: commit deadline (ms), then transaction
 id. The earliest deadline therefore sorts first.
 """
 
-DECIDED_ROW = struct.Struct(">BQI")
+DECIDED_ROW: Final = struct.Struct(">BQI")
 """A decided row's header: outcome, stamp and primary. The groups that have not confirmed the
 outcome follow, each packed with ``PARTICIPANT``.
 """
 
-PARTICIPANT = struct.Struct(">I")
+PARTICIPANT: Final = struct.Struct(">I")
 
-REQUEST_PERIOD = struct.Struct(">Q")
+REQUEST_PERIOD: Final = struct.Struct(">Q")
 """The ``struct`` format of a period number, which precedes a request id in its storage key.
 
 The period number is the timestamp of the request's Raft log entry, divided by
 ``request_id_retention_ms``.
 """
 
-REQUEST_BYTES = struct.Struct(">Q")
+REQUEST_BYTES: Final = struct.Struct(">Q")
 """The ``struct`` format of one stored integer. That integer is the number of bytes used by the
 request ids and results that are kept to deduplicate retries.
 """
 
-REVISION_MAX = 2**63 - 1
+REVISION_MAX: Final = 2**63 - 1
 
 
 class HistoryKind(enum.IntEnum):
@@ -178,8 +179,8 @@ class HistoryKind(enum.IntEnum):
     TOMBSTONE = 2
 
 
-INLINE = bytes((HistoryKind.INLINE,))
-TOMBSTONE = bytes((HistoryKind.TOMBSTONE,))
+INLINE: Final = bytes((HistoryKind.INLINE,))
+TOMBSTONE: Final = bytes((HistoryKind.TOMBSTONE,))
 
 
 def owner_in(row: bytes, end: int) -> int:

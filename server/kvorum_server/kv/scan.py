@@ -11,6 +11,7 @@ slow. Most queries need only one step.
 """
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range, Result
 from kvorum_server.config import Config
@@ -24,16 +25,16 @@ from kvorum_server.storage.time_slice import TimeSlice
 Rows = Iterator[tuple[bytes, bytes] | None]
 """Current rows in scan order. None stands for skipped data, so that a scan can pause."""
 
-READ_ROWS = 64
+READ_ROWS: Final = 64
 """The cost in rows of an uncached large value, whose read may wait for the disk."""
 
-CLOCK_ROWS = 16
+CLOCK_ROWS: Final = 16
 """The number of rows between two checks of a step's time slice."""
 
-MARK_KEYS = 256
+MARK_KEYS: Final = 256
 """The number of keys between two marks of a count."""
 
-COUNTS_MAX = 8
+COUNTS_MAX: Final = 8
 
 
 def range_rows(view: RowSource, history: History, query: Range) -> Rows:

@@ -9,6 +9,7 @@ is rejected as stale.
 
 from collections import OrderedDict, deque
 from collections.abc import Mapping
+from typing import Final
 
 from kvorum_proto.command_pb2 import ErrorCode, UserLimits
 from kvorum_server.auth.user_limits import exceeded_limit
@@ -25,48 +26,48 @@ from kvorum_server.kv.rows import (
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
-POSITION_BITS = 10
+POSITION_BITS: Final = 10
 """The low bits of a session id, which hold the opening command's position in its log entry.
 
 The high bits are the index of that entry.
 """
 
-POSITIONS_MAX = 1 << POSITION_BITS
+POSITIONS_MAX: Final = 1 << POSITION_BITS
 
-EXPIRY_ROWS = 1024
+EXPIRY_ROWS: Final = 1024
 """The maximum number of expired session rows that applying one log entry deletes."""
 
-EXPIRED = encoded_error(
+EXPIRED: Final = encoded_error(
     ErrorCode.SESSION_EXPIRED,
     "the session is unknown or expired; nothing was applied; open a new session",
 )
-STALE = encoded_error(
+STALE: Final = encoded_error(
     ErrorCode.STALE_SEQUENCE,
     "the client has already acknowledged the result of this sequence number, so this late "
     "duplicate was not applied",
 )
-BEYOND_WINDOW = encoded_error(
+BEYOND_WINDOW: Final = encoded_error(
     ErrorCode.WINDOW_EXCEEDED,
     "the sequence number is at least session_window ahead of the acknowledged ones; acknowledge "
     "earlier results first",
 )
-TOO_MANY_BYTES = encoded_error(
+TOO_MANY_BYTES: Final = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
     "the session's unacknowledged results have reached session_bytes_max; acknowledge earlier "
     "results first",
     "session_bytes_max",
 )
-TOO_MANY_SESSIONS = encoded_error(
+TOO_MANY_SESSIONS: Final = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
     "the group has reached its session limit (sessions_max); try again when some sessions have "
     "expired",
 )
-TOO_MANY_USER_SESSIONS = encoded_error(
+TOO_MANY_USER_SESSIONS: Final = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
     "this user has reached the session limit in the group (user_sessions_max); close clients "
     "that are not in use",
 )
-NO_POSITION = encoded_error(
+NO_POSITION: Final = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
     "the session was not opened because its log entry contains too many commands; try again",
 )

@@ -6,8 +6,8 @@ on replicated state, so all replicas agree.
 """
 
 import operator
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable
+from typing import Final
 
 from kvorum_proto.command_pb2 import Compare, ErrorCode, Operation, Result, Txn
 from kvorum_server.kv.mvcc import Versions, value_of
@@ -17,7 +17,7 @@ from kvorum_server.kv.rows import SUMMARY
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.sweep import key_weight
 
-COMPLETE_GETS_LEVEL = 5
+COMPLETE_GETS_LEVEL: Final = 5
 """The feature level from which a txn is rejected if a get would exceed the response limits. Below
 it, the get returns no item.
 """
@@ -34,17 +34,16 @@ _VALUE_RELATIONS: dict[int, Callable[[bytes, bytes], bool]] = {
     Compare.Relation.LESS: operator.lt,
     Compare.Relation.GREATER: operator.gt,
 }
-_HEADER_FIELDS = {"create_revision": 0, "mod_revision": 1, "version": 2, "lease": 3}
+_HEADER_FIELDS: Final = {"create_revision": 0, "mod_revision": 1, "version": 2, "lease": 3}
 
 
-@dataclass(frozen=True, slots=True)
 class Path:
-    """Records whether a Txn command takes its success or its failure branch. ``nested`` records the
-    same for each Txn inside that branch.
-    """
+    """The branch that a txn takes, and the path of each txn in that branch."""
 
-    succeeded: bool
-    nested: tuple["Path", ...]
+    def __init__(self, succeeded: bool, branch: list[Operation], nested: list["Path"]) -> None:
+        self.succeeded = succeeded
+        self.branch = branch
+        self.nested = nested
 
 
 class TxnExecution:
@@ -90,29 +89,25 @@ class TxnExecution:
             self._budget.keys_left -= self._compared
         self._versions.begin_transaction()
         try:
-            self._run(txn, path, result)
+            self._run(path, result)
         except Rejection:
             self._versions.roll_back()
             raise
 
     def read(self, txn: Txn, result: Result) -> None:
         """Run the read-only `txn` outside the log, and fill in `result`."""
-        self._run(txn, self._choose(txn), result)
+        self._run(self._choose(txn), result)
 
-    def _run(self, txn: Txn, path: Path, result: Result) -> None:
-        """Run the success operations of `txn` if ``path.succeeded`` is true, or else its failure
-        operations. Store their results in `result`.
-
-        Each operation sees the writes of earlier ones.
-        """
+    def _run(self, path: Path, result: Result) -> None:
+        """Run the operations of `path`. Each sees the writes of earlier ones."""
         answer = result.txn
         answer.succeeded = path.succeeded
         answer.SetInParent()
         nested = iter(path.nested)
-        for operation in _branch(txn, path.succeeded):
+        for operation in path.branch:
             one = answer.results.add()
-            if operation.HasField("txn"):
-                self._run(operation.txn, next(nested), one)
+            if path.nested and operation.HasField("txn"):
+                self._run(next(nested), one)
             else:
                 self._run_one(operation, one)
         answer.revision = self._versions.revision_so_far
@@ -124,11 +119,12 @@ class TxnExecution:
         operations, budget = self._operations, self._budget
         match operation.WhichOneof("operation"):
             case "put":
-                if operation.put.sequential:
+                put = operation.put
+                if put.sequential:
                     self._has_unnamed_keys = True
                 else:
-                    self._check_put(operation.put.key)
-                operations.put(operation.put, result, budget)
+                    self._check_put(put.key)
+                operations.put(put, result, budget)
             case "delete":
                 operations.delete(operation.delete, result, budget)
             case "delete_range":
@@ -139,8 +135,9 @@ class TxnExecution:
             case "range":
                 # This call rejects a read of several keys at a past revision. A client can read
                 # them outside the txn with the same result, because past revisions never change.
-                operations.range(operation.range, result, budget)
-                is_get = not operation.range.range_end and not operation.range.count_only
+                query = operation.range
+                operations.range(query, result, budget)
+                is_get = not query.range_end and not query.count_only
                 if is_get and result.range.next_key and self._level >= COMPLETE_GETS_LEVEL:
                     # A client would mistake the empty page for an absent key.
                     raise Rejection(
@@ -173,13 +170,10 @@ class TxnExecution:
         """Return which branch (success or failure) `txn` takes, and likewise for each txn nested in
         that branch. All compares are evaluated before any write runs.
         """
-        succeeded = all(self._holds(compare) for compare in txn.compares)
-        nested = tuple(
-            self._choose(operation.txn)
-            for operation in _branch(txn, succeeded)
-            if operation.HasField("txn")
-        )
-        return Path(succeeded, nested)
+        succeeded = all(self._holds(compare) for compare in txn.compares[:])
+        branch = txn.success[:] if succeeded else txn.failure[:]
+        nested = [self._choose(operation.txn) for operation in branch if operation.HasField("txn")]
+        return Path(succeeded, branch, nested)
 
     def _holds(self, compare: Compare) -> bool:
         target = compare.WhichOneof("target")
@@ -211,10 +205,6 @@ class TxnExecution:
             if not _compare(compare, target, found):
                 return False
         return _compare(compare, target, None) if empty else True
-
-
-def _branch(txn: Txn, succeeded: bool) -> Sequence[Operation]:
-    return txn.success if succeeded else txn.failure
 
 
 def _compare(compare: Compare, target: str, version: bytes | None) -> bool:

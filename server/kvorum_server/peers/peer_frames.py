@@ -4,19 +4,21 @@ A message is never split, so a frame may exceed the target size by one message. 
 hard limit, and ``node/limits.py`` keeps the message size options below it.
 """
 
+from typing import Final
+
 from kvorum_server.peers.codec import encode_frame
 from kvorum_server.replica.outbox import URGENT
 from kvorum_server.types import AppendRequest, Envelope, SnapshotChunk
 
-FRAME_BYTES_MAX = 1024 * 1024
+FRAME_BYTES_MAX: Final = 1024 * 1024
 """The target size, in bytes, of a frame (a batch of messages for one peer). Messages are added
 until the frame reaches this size, so a frame can be larger.
 """
 
-PEER_MESSAGE_BYTES_MAX = 16 * 1024 * 1024
+PEER_MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The hard limit for incoming frames. A larger frame ends the stream."""
 
-ENVELOPE_BYTES = 64
+ENVELOPE_BYTES: Final = 64
 
 Packet = list[Envelope] | bytes
 """Data that is queued for one peer: either a list of messages or an already encoded frame."""

@@ -81,23 +81,19 @@ to compute how long a client should wait before retrying when the node is busy.
 RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
 
 
-@dataclass(slots=True)
 class Batch:
     """The commands that go into one Raft log entry, and the clients that wait for their results."""
 
-    submissions: list[Submission] = field(default_factory=list)
-    operations: list[str] = field(default_factory=list)
-    """The type of each command in the batch, such as ``"put"`` or ``"delete"``."""
-    clients: list[tuple[int, list[int]]] = field(default_factory=list)
-    """The senders of the batch's commands, as (connection id, request ids) pairs. The request ids
-    are in the same order as the commands.
-    """
-    encoded: list[bytes] = field(default_factory=list)
-    size: int = 0
-    weight: int = 0
-    arrived_at: float = 0.0
-    taken_at: float = 0.0
-    """The time in seconds at which the entry was created; used for metrics."""
+    def __init__(self) -> None:
+        self.submissions: list[Submission] = []
+        self.operations: list[str] = []
+        """The type of each command, such as ``"put"``."""
+        self.clients: list[tuple[int, list[int]]] = []
+        """(connection, request ids) of the senders, in the order of the commands."""
+        self.encoded: list[bytes] = []
+        self.size = self.weight = 0
+        self.arrived_at = self.taken_at = 0.0
+        """When the first command arrived and when the entry was created, for metrics."""
 
     def payload(self, prefix: bytes = b"") -> bytes:
         """Return the payload of the batch's log entry: `prefix` and the encoded commands."""

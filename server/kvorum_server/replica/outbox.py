@@ -6,6 +6,7 @@ can then send one frame to each, regardless of the number of groups and requests
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
 from kvorum_proto.command_pb2 import Result
 from kvorum_server.auth.auditor import Auditor
@@ -31,7 +32,7 @@ from kvorum_server.types import (
     VoteResponse,
 )
 
-URGENT = (
+URGENT: Final = (
     PreVoteRequest,
     PreVoteResponse,
     VoteRequest,
@@ -41,13 +42,13 @@ URGENT = (
 )
 """Messages that are placed first in a frame, because delaying them can cause an election."""
 
-SLICES_PER_TURN = 4
+SLICES_PER_TURN: Final = 4
 """The number of rows that all range queries together may read in one iteration of the node's main
 loop, as a multiple of the ``scan_slice_rows`` option.
 """
 
 
-WATCH_EVENTS_PER_COMMAND = 4
+WATCH_EVENTS_PER_COMMAND: Final = 4
 """A factor for the limit on watch events. In one iteration of its main loop, a node may process up
 to ``WATCH_EVENTS_PER_COMMAND * apply_commands_max`` watch events. The factor exceeds 1 so that
 lagging watches can catch up.

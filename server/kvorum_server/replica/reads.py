@@ -16,7 +16,7 @@ follower redirects such a query to the leader.
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from kvorum_proto.command_pb2 import LOCKED, HistoryResult, Query, Result, Txn
 from kvorum_server.config import Config
@@ -27,26 +27,26 @@ from kvorum_server.replica.timing import ERROR
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.types import GroupId
 
-SCANS_OPEN_MAX = 8
+SCANS_OPEN_MAX: Final = 8
 """Maximum concurrent scans per connection. Each scan pins old rows in the engine."""
 
-LOCKED_MS_MAX = 300
+LOCKED_MS_MAX: Final = 300
 """The maximum time, in milliseconds, that a query waits on the leader for a transaction to unlock a
 key. After that, the client gets a ``LOCKED`` error and retries.
 """
 
-KEEP_ALIVE_SECONDS = 0.1
+KEEP_ALIVE_SECONDS: Final = 0.1
 """The interval between empty replies to a client that waits for a long scan.
 
 Without them, the client would resend the query to other nodes and finally close the connection.
 """
 
-RANGE_ROWS_MIN = 64
+RANGE_ROWS_MIN: Final = 64
 """The minimum cost of a range query, in rows. A query that reads fewer rows still uses this much of
 the node's read budget (``TurnBudget.rows``).
 """
 
-PREFETCH_POINTS = 128
+PREFETCH_POINTS: Final = 128
 """The number of single-key reads that share a prefetch."""
 
 Waiting = tuple[int, int, Query, float]

@@ -14,6 +14,7 @@ replica then does the following:
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 from kvorum_proto.command_pb2 import Submission
 from kvorum_server.config import Config
@@ -60,7 +61,7 @@ from kvorum_server.types import (
     VoteRequest,
 )
 
-RAFT_REQUEST_TYPES = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
+RAFT_REQUEST_TYPES: Final = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
 """The types of Raft requests that are checked for a removed sender. If the sender is no longer in
 the group, it gets a ``ReplicaRemoved`` response.
 """
@@ -72,7 +73,7 @@ applied in one batch. If either limit is exceeded, the entries are applied immed
 
 # A follower needs one batch to write new entries and one to acknowledge them after the sync. The
 # third allows for a batch that arrives during the sync.
-BACKLOG_TURNS_MAX = 3
+BACKLOG_TURNS_MAX: Final = 3
 """The maximum number of consecutive iterations of the node's main loop in which a replica may
 postpone applying committed entries, so that network and disk I/O can go first.
 """

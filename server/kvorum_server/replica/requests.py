@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import islice
+from typing import Final
 
 from kvorum_proto.command_pb2 import (
     INVALID_REQUEST,
@@ -46,24 +47,24 @@ from kvorum_server.replica.reads import ReadQueue
 from kvorum_server.state_machine import commands_in
 from kvorum_server.types import Entry, EntryKind
 
-REBUILDING = error_result(
+REBUILDING: Final = error_result(
     TOO_STALE, "this replica has lost its state and is waiting for a snapshot; try another node"
 )
 
-FOLLOWER_READS_LEVEL = 6
+FOLLOWER_READS_LEVEL: Final = 6
 """The feature level from which every leader responds to a ``ReadIndexRequest``."""
 
-FAST_COMMIT_MS = 5
-FAST_COMMIT_AGE_MS = 1000
+FAST_COMMIT_MS: Final = 5
+FAST_COMMIT_AGE_MS: Final = 1000
 """Commits count as fast if one has taken at most ``FAST_COMMIT_MS`` within this time."""
 
-COLLECTED_COMMANDS_MAX = 64
+COLLECTED_COMMANDS_MAX: Final = 64
 """The number of commands from which the fixed cost of replication no longer matters."""
 
-THIS_NODE = 0
+THIS_NODE: Final = 0
 """The connection id of the node's own commands. Client connections start at 1."""
 
-NODES = -1
+NODES: Final = -1
 """A placeholder that is used instead of a client's connection id when a request comes from another
 node (see ``multigroup/group_requests.py``).
 """

@@ -6,6 +6,7 @@ one iteration of its main loop gets the same moment.
 """
 
 from collections import deque
+from typing import Final
 
 from kvorum_proto.command_pb2 import Query, Submission
 from kvorum_server.events import Served
@@ -17,7 +18,7 @@ the leader's disk, and was committed. For a read, the third is 0 and the fourth 
 the read was allowed to run.
 """
 
-ERROR = b"\n"
+ERROR: Final = b"\n"
 """The first byte of an encoded Result that is an error."""
 
 

@@ -29,17 +29,18 @@ class Cursor:
     released cursor is a bug and raises AttributeError.
     """
 
-    __slots__ = ("__weakref__", "_fail", "bound", "iterator", "limited", "moves")
+    __slots__ = ("__weakref__", "_create", "_fail", "bound", "iterator", "limited", "moves")
 
     def __init__(
         self,
-        iterator: RdictIter,
+        create: Callable[[], RdictIter],
         limited: RdictIter,
         bound: bytes,
         fail: Callable[[Exception], Exception],
     ) -> None:
-        self.iterator = iterator
-        """The iterator that steps over any number of deleted keys (tombstones)."""
+        self._create: Callable[[], RdictIter] | None = create
+        self.iterator: RdictIter
+        """The iterator that steps over any number of tombstones. It exists after :meth:`pin`."""
         self.limited = limited
         """The iterator that stops after TOMBSTONES_MAX consecutive deleted keys (tombstones)."""
         # RocksDB holds only a pointer to these bytes, so the cursor must keep them alive.
@@ -53,9 +54,17 @@ class Cursor:
         """
         self._fail = fail
 
+    def pin(self) -> None:
+        """Create ``iterator``, which few scans need. The engine must call this before a write."""
+        if self._create is not None:
+            self.iterator, self._create = self._create(), None
+
     def release(self) -> None:
         """Free the iterators, which would otherwise keep the database open. Call at most once."""
-        del self.iterator, self.limited
+        if self._create is None:
+            del self.iterator
+        self._create = None
+        del self.limited
 
     def check(self) -> None:
         """Raise EngineDamage if the iterator stopped because of an error. Corruption looks like the
@@ -104,6 +113,7 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
         # iteration jumps over it. Otherwise find the end of the run, and record it for later scans.
         gaps = present()
         if gaps is None or gaps.forwards(start) == start:
+            cursor.pin()
             cursor.iterator.seek(start)
             cursor.check()
             end = cursor.iterator.key() if cursor.iterator.valid() else cursor.bound
@@ -150,6 +160,7 @@ def _end_of_last(cursor: Cursor, start: bytes, end: bytes) -> bytes:
     # The reverse seek below finds the largest key. In an empty range, it would continue past
     # `start` through all earlier tombstones, because lower bounds on iterators do not work in
     # rocksdict. A forward seek therefore checks first that the range has a key.
+    cursor.pin()
     cursor.iterator.seek(start)
     cursor.check()
     if not cursor.iterator.valid() or cursor.iterator.key() >= end:

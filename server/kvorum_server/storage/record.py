@@ -38,7 +38,7 @@ Decoding treats its input as untrusted: it returns a record or raises :class:`Co
 import enum
 import struct
 from dataclasses import dataclass
-from typing import assert_never
+from typing import Final, assert_never
 
 from google.protobuf.message import DecodeError
 from google_crc32c import extend, implementation
@@ -283,19 +283,19 @@ Record = (
 Frame = tuple[int, GroupId, ReplicaId, bytes]
 """A record in stored form: kind, group, replica, body."""
 
-_IDENTITY = struct.Struct("<QQ")
-_SPACE = struct.Struct("<I")
-_ENTRIES = struct.Struct("<QI")
-_ENTRY = struct.Struct("<QQIBI")
-_HARD_STATE = struct.Struct("<QQQ")
-_INSTALLED = struct.Struct("<IQQQ")
-_COUNT = struct.Struct("<I")
-_APPLIED = struct.Struct("<IQ")
-_CUT = struct.Struct("<QQQ")
-_REBUILT = struct.Struct("<IQ")
-_SKIPPED = struct.Struct("<QI")
-_INDEX = struct.Struct("<Q")
-_ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
+_IDENTITY: Final = struct.Struct("<QQ")
+_SPACE: Final = struct.Struct("<I")
+_ENTRIES: Final = struct.Struct("<QI")
+_ENTRY: Final = struct.Struct("<QQIBI")
+_HARD_STATE: Final = struct.Struct("<QQQ")
+_INSTALLED: Final = struct.Struct("<IQQQ")
+_COUNT: Final = struct.Struct("<I")
+_APPLIED: Final = struct.Struct("<IQ")
+_CUT: Final = struct.Struct("<QQQ")
+_REBUILT: Final = struct.Struct("<IQ")
+_SKIPPED: Final = struct.Struct("<QI")
+_INDEX: Final = struct.Struct("<Q")
+_ENTRY_KINDS: Final = {kind.value: kind for kind in EntryKind}
 
 
 def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:

@@ -414,13 +414,15 @@ class RocksEngine:
         """Return a new Cursor, which reads the database as it is now. It sees only keys below
         `bound`, or all keys if `bound` is None.
         """
-        bound = END if bound is None else bound
+        end = END if bound is None else bound
         cursor = Cursor(
-            self._iterator(bound, is_bulk=is_bulk),
-            self._iterator(bound, TOMBSTONES_MAX),
-            bound,
+            lambda: self._iterator(end, is_bulk=is_bulk),
+            self._iterator(end, TOMBSTONES_MAX),
+            end,
             lambda error: _failure("read", self._directory, error),
         )
+        if bound is None:
+            cursor.pin()
         self._cursors.add(cursor)
         return cursor
 
@@ -440,16 +442,15 @@ class RocksEngine:
         return iterator
 
     def _pin_snapshots(self) -> None:
-        """Create a RocksDB iterator for each snapshot that has none yet. An iterator does not see
-        later writes, so the snapshot keeps its point-in-time view.
-
-        Call this before every write.
-        """
+        """Create the missing iterators of snapshots and scans, before a write changes rows."""
         if self._unpinned:
             for snapshot in list(self._unpinned):
                 cursor = self._cursor()
                 snapshot.pin(cursor, cursor)
             self._unpinned.clear()
+        if self._cursors:
+            for cursor in self._cursors:
+                cursor.pin()
 
 
 class RocksSnapshot:

@@ -15,36 +15,37 @@ This module also defines ``MetaRow``, the row that records how far a replica has
 import enum
 import struct
 from dataclasses import dataclass
-from typing import Self
+from typing import Final, Self
 
-from kvorum_server.storage.engine import SPACE_BYTES, space_prefix
+from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
-ROWS_FORMAT = 3
+ROWS_FORMAT: Final = 3
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
 
-FORMAT_2_LEVEL = 5
+FORMAT_2_LEVEL: Final = 5
 """The lowest feature level (cluster-wide compatibility version) at which a replica's stored data is
 marked as format version 2. Releases that know only version 1 reject such data.
 """
 
-FORMAT_3_LEVEL = 6
+FORMAT_3_LEVEL: Final = 6
 """The first feature level at which large values are stored once (see ``kv/large_values.py``)."""
 
-SWEEP = b"sweep"
+SWEEP: Final = b"sweep"
 """The key suffix of the row that lists the rest of a large delete (see ``kv/sweep.py``)."""
 
-CLEARED = b"cleared"
+CLEARED: Final = b"cleared"
 """The key suffix of the cleanup cursor. Each replica deletes compacted history at its own pace, so
 the state hash omits this row.
 """
 
-PREFIX_BYTES = SPACE_BYTES + 1
+PREFIX_BYTES: Final = SPACE_BYTES + 1
 """The length of a row key's prefix: four bytes for the replica and one for the table."""
 
-KEY_END = b"\x00\x01"
+KEY_END: Final = b"\x00\x01"
 
-_META = struct.Struct(">HQQQqq")
+_PREFIX: Final = struct.Struct(">IB")
+_META: Final = struct.Struct(">HQQQqq")
 
 
 class Table(enum.IntEnum):
@@ -110,14 +111,14 @@ def table_prefix(space: int, table: Table) -> bytes:
     >>> table_prefix(1, Table.HISTORY)
     b'\\x00\\x00\\x00\\x01\\x02'
     """
-    return space_prefix(space) + bytes((table,))
+    return _PREFIX.pack(space, table)
 
 
 def table_end(space: int, table: Table) -> bytes:
     """Return the exclusive upper bound of the storage keys for one kind of row (`table`) of one
     replica. The argument `space` is the number of that replica's key prefix.
     """
-    return space_prefix(space) + bytes((table + 1,))
+    return _PREFIX.pack(space, table + 1)
 
 
 def escape(key: bytes) -> bytes:
@@ -130,9 +131,7 @@ def escape(key: bytes) -> bytes:
     >>> escape(b"a"), escape(b"a\\x00b")
     (b'a\\x00\\x01', b'a\\x00\\xffb\\x00\\x01')
     """
-    if b"\x00" in key:
-        return key.replace(b"\x00", b"\x00\xff") + KEY_END
-    return key + KEY_END
+    return key.replace(b"\x00", b"\x00\xff") + KEY_END
 
 
 def unescape(escaped: bytes) -> bytes:

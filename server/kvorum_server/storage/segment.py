@@ -27,7 +27,7 @@ that was written to the wrong place or left over from an older file is therefore
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from google_crc32c import extend
 
@@ -37,24 +37,24 @@ from kvorum_server.storage.log_state import LogState
 from kvorum_server.storage.record import Frame, RecordKind
 from kvorum_server.types import GroupId, ReplicaId
 
-FORMAT = 2
+FORMAT: Final = 2
 """Incremented with every change to segment contents. A program rejects newer formats."""
 
-SUFFIX = ".wal"
-PREFIX_BYTES = 32
+SUFFIX: Final = ".wal"
+PREFIX_BYTES: Final = 32
 
-_MAGIC = b"kvorumwl"
-_PREFIX = struct.Struct("<8sIQQ")
-_CRC = struct.Struct("<I")
-_SEALED = struct.Struct("<QQIB3xIQ")
-_POSITION_BYTES = 16
-_HEAD = struct.Struct("<IIB3xIQ")
-_KIND_OFFSET = 8
-_START = struct.Struct("<Q")
-_CLAIM = struct.Struct("<QQQ")
-_CLAIM_FRAME_BYTES = _HEAD.size + _CLAIM.size
+_MAGIC: Final = b"kvorumwl"
+_PREFIX: Final = struct.Struct("<8sIQQ")
+_CRC: Final = struct.Struct("<I")
+_SEALED: Final = struct.Struct("<QQIB3xIQ")
+_POSITION_BYTES: Final = 16
+_HEAD: Final = struct.Struct("<IIB3xIQ")
+_KIND_OFFSET: Final = 8
+_START: Final = struct.Struct("<Q")
+_CLAIM: Final = struct.Struct("<QQQ")
+_CLAIM_FRAME_BYTES: Final = _HEAD.size + _CLAIM.size
 # The bytes after the checksum that all claim frames share, used to search for them.
-_CLAIM_PATTERN = _HEAD.pack(0, _CLAIM.size, RecordKind.CLAIM, 0, 0)[_CRC.size :]
+_CLAIM_PATTERN: Final = _HEAD.pack(0, _CLAIM.size, RecordKind.CLAIM, 0, 0)[_CRC.size :]
 
 
 class Position(NamedTuple):

@@ -24,12 +24,20 @@ class Tasks:
     def __init__(self, report: Callable[[Exception], object]) -> None:
         self._report = report
         self._running: set[asyncio.Task[None]] = set()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The running loop. It is cached because ``get_running_loop`` makes a system call."""
+        if self._loop is None:
+            self._loop = asyncio.get_running_loop()
+        return self._loop
 
     def start(self, call: Call, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
         """Run the coroutine `work`, which serves `call`, in a new task, and return the task. If the
         coroutine raises an exception, log it and end the call with the gRPC status UNKNOWN.
         """
-        task = asyncio.get_running_loop().create_task(work)
+        task = self.loop.create_task(work)
         self._running.add(task)
 
         def ended(task: "asyncio.Task[None]") -> None:
@@ -94,7 +102,7 @@ class TaskCall:
                 raise self._failure
             if self._has_ended:
                 return None
-            self._reader = asyncio.get_running_loop().create_future()
+            self._reader = self._tasks.loop.create_future()
             await self._reader
         message = self._take(self._message)
         if self.call.kind == STREAMING:
@@ -159,14 +167,14 @@ class TaskCall:
         `size` bytes.
         """
         while not self.call.can_send(size):
-            self._writer = asyncio.get_running_loop().create_future()
+            self._writer = self._tasks.loop.create_future()
             self.call.wait_for_capacity(size)
             await self._writer
 
     def time_remaining(self) -> float | None:
         """Return the seconds until the caller's deadline, or None if there is no deadline."""
         deadline = self.call.deadline
-        return None if deadline == NEVER else deadline - asyncio.get_running_loop().time()
+        return None if deadline == NEVER else deadline - self._tasks.loop.time()
 
     async def abort(self, status: Status, message: str, metadata: Metadata = (), /) -> NoReturn:
         """End the call with a status, a message and trailing metadata. Never returns."""
