@@ -13,6 +13,7 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range
 from kvorum_server.kv.cache import RowCache
+from kvorum_server.kv.counts import Counts
 from kvorum_server.kv.history import current_rows
 from kvorum_server.kv.large_values import (
     LARGE_VALUES_LEVEL,
@@ -101,8 +102,8 @@ class Versions:
         "_savepoint",
         "_stamp",
         "_undo",
-        "added",
         "compacted_revision",
+        "counts",
         "deletion_bytes",
         "recent",
         "replaced",
@@ -140,9 +141,8 @@ class Versions:
         self._first_chunk = 0
         self._offset = EVENT_ROW.size
         self._undo: list[tuple[bytes, bytes | None]] | None = None
-        self._savepoint = (0, 0, 0, 0)
-        self.added = 0
-        """The net number of user keys added since this object was created."""
+        self._savepoint = (0, 0, 0)
+        self.counts = Counts()
         self.superseded_bytes = 0
         """The stored size of the versions overwritten or deleted since this object was created."""
         self.deletion_bytes = 0
@@ -244,18 +244,20 @@ class Versions:
         assert not self._changed, "a transaction must start a new command"
         self._leases.begin_transaction()
         self._undo = []
-        self._savepoint = (len(self._chunks), len(self._chunks[-1]), self._offset, self.added)
+        self._savepoint = (len(self._chunks), len(self._chunks[-1]), self._offset)
 
     def roll_back(self) -> None:
         """Undo all writes since ``begin_transaction``."""
         assert self._undo is not None, "no transaction is open"
         for key, row in reversed(self._undo):
+            if key.startswith(self._current_prefix):
+                self.counts.add(key, int(self._overlay.get(key) is None) - int(row is None))
             if row is None:
                 self._overlay.delete(key)
             else:
                 self._overlay.put(key, row)
             self._cache.forget(key)
-        chunks, parts, self._offset, self.added = self._savepoint
+        chunks, parts, self._offset = self._savepoint
         del self._chunks[chunks:]
         del self._chunks[-1][parts:]
         self._leases.roll_back()
@@ -327,7 +329,7 @@ class Versions:
         if old is None:
             # As in etcd, the version number restarts at 1 if a deleted key is created again.
             create_revision, previous, number, old_lease = revision, 0, 1, 0
-            self.added += key >= FIRST_KEY
+            self.counts.add(current, 1)
         else:
             create_revision, previous, number, old_lease, chunk, offset = VERSION.unpack_from(old)
             old = self._supersede(escaped, old, previous, revision, chunk, offset)
@@ -352,7 +354,7 @@ class Versions:
         old = self._current(current)
         if old is None:
             return False
-        self.added -= key >= FIRST_KEY
+        self.counts.add(current, -1)
         _, previous, _, lease, chunk, offset = VERSION.unpack_from(old)
         if lease:
             self._leases.move(escaped, lease, 0)

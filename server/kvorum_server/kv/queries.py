@@ -8,7 +8,6 @@ several steps so that it does not block the event loop.
 are handled earlier, in ``replica/reads.py``.
 """
 
-from collections.abc import Callable
 from itertools import islice
 
 from kvorum_proto.command_pb2 import (
@@ -28,15 +27,17 @@ from kvorum_server.kv.compaction import Cleaner
 from kvorum_server.kv.footprint import footprint_of_range
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import LeaseState, LeaseTable
-from kvorum_server.kv.locks import NOW, TO_THE_END, locked
-from kvorum_server.kv.mvcc import FIRST_KEY, Versions, fill_item
+from kvorum_server.kv.locks import NOW, locked
+from kvorum_server.kv.mvcc import Versions, fill_item
 from kvorum_server.kv.operations import check_revision
 from kvorum_server.kv.rejection import Rejection, check_token
-from kvorum_server.kv.scan import Budget, Counts, Page, RangeScan, range_rows
+from kvorum_server.kv.scan import Budget, Marks, Page, RangeScan, range_rows
 from kvorum_server.kv.timeline_queries import TimelineQueries
 from kvorum_server.kv.transaction import Transactions
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.rows import Table, table_range
+from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS
 
 
 class Queries:
@@ -45,12 +46,11 @@ class Queries:
     __slots__ = (
         "_cleaner",
         "_config",
-        "_counts",
         "_engine",
         "_history",
-        "_keys",
         "_leases",
         "_locks",
+        "_marks",
         "_timeline",
         "_tokens",
         "_transactions",
@@ -77,15 +77,8 @@ class Queries:
         self._engine = engine
         self._config = config
         self._tokens = tokens
-        self._counts = Counts()
+        self._marks = Marks()
         self._timeline = TimelineQueries(versions, engine, config)
-        self._keys: int | None = None
-        """The number of keys that the group had when this replica was loaded. None until a query
-        first counts all keys.
-
-        Adding ``Versions.added``, the net number of keys created since then, gives the current
-        count.
-        """
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
         """Return the result of `query`, or a RunningScan if its range needs several steps. Raise
@@ -205,17 +198,7 @@ class Queries:
             and self._cleaner.intact_revision <= query.revision <= versions.revision
         ):
             check_revision(versions, query.revision)
-        counts_all = (
-            query.count_only
-            and not (query.revision or query.with_total)
-            and (query.key, query.range_end) == (FIRST_KEY, TO_THE_END)
-        )
-        if counts_all and self._keys is not None:
-            result = Result()
-            result.range.revision = versions.revision
-            result.range.count = self._keys + versions.added
-            return result
-        on_done = self._remember_count() if counts_all else None
+        is_current = not query.revision
         snapshot = self._engine.snapshot()
         if query.revision == versions.revision:
             query = _without_revision(query)  # the current rows are faster to read
@@ -225,23 +208,19 @@ class Queries:
             query, versions.revision, Result(), budget, values, etcd_layout=query.etcd_layout
         )
         marks: dict[bytes, int] = {}
-        if query.range_end and (query.with_total or query.count_only):
-            marks = self._counts.marks(query, query.revision or versions.revision)
-        scan = RangeScan(query, snapshot, rows, page, self._config.scan_slice_rows, marks, on_done)
-        return scan.advance() or scan
-
-    def _remember_count(self) -> Callable[[Result], None]:
-        """Return a callback that caches the group's total number of keys, so that later counts need
-        no scan. Pass the callback the result of a query that counted all keys.
-        """
-        # Later counts add the net number of new keys to the cached value. Read that number now,
-        # because keys may change while the scan runs.
-        added = self._versions.added
-
-        def remember(result: Result) -> None:
-            self._keys = result.range.count - added
-
-        return remember
+        is_counted = bool(query.range_end) and (query.with_total or query.count_only)
+        start, end, total = b"", b"", None
+        if is_counted:
+            marks = self._marks.of(query, query.revision or versions.revision)
+        # Later pages of a list name a revision and use the marks, because their ranges differ.
+        if is_counted and is_current:
+            start, end = table_range(versions.space, Table.CURRENT, query.key, query.range_end)
+            total = versions.counts.find(start, end)
+        scan = RangeScan(query, snapshot, rows, page, self._config.scan_slice_rows, marks, total)
+        result = scan.advance(SHORT_SLICE_SECONDS)
+        if result is None and total is None and start < end:
+            scan.on_counted = versions.counts.track(start, end)
+        return result or scan
 
     def _lease(self, query: LeaseQuery, log_time: int) -> Result:
         """Return the details of the lease in `query` and a page of the keys attached to it. The

@@ -20,7 +20,7 @@ from kvorum_server.kv.large_values import Values
 from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
 from kvorum_server.storage.rows import PREFIX_BYTES, unescape
-from kvorum_server.storage.time_slice import TimeSlice
+from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 
 Rows = Iterator[tuple[bytes, bytes] | None]
 """Current rows in scan order. None stands for skipped data, so that a scan can pause."""
@@ -44,7 +44,7 @@ def range_rows(view: RowSource, history: History, query: Range) -> Rows:
     return current_rows(view, history.space, query)
 
 
-class Counts:
+class Marks:
     """Remembers recent counts, so that a paged list does not count its range for every page.
 
     A *mark* maps a row key to the number of keys that follow it in a range, at one revision.
@@ -55,7 +55,7 @@ class Counts:
     def __init__(self) -> None:
         self._marks: dict[tuple[bytes, bytes, int], dict[bytes, int]] = {}
 
-    def marks(self, query: Range, revision: int) -> dict[bytes, int]:
+    def of(self, query: Range, revision: int) -> dict[bytes, int]:
         """Return the marks of the ranges that end like `query`. The caller may add marks."""
         name = (query.key, b"", revision) if query.reverse else (b"", query.range_end, revision)
         marks = self._marks.pop(name, {})
@@ -166,7 +166,7 @@ class Page:
 class RangeScan:
     """A range query that reads a snapshot in steps: first a page, then the count if requested.
 
-    Call ``advance`` until it returns the result. `on_done` is then called with that result.
+    Call ``advance`` until it returns the result. `total` is the size of the range, if known.
     """
 
     __slots__ = (
@@ -175,12 +175,13 @@ class RangeScan:
         "_is_counting",
         "_marks",
         "_new_marks",
-        "_on_done",
         "_page",
         "_rows",
         "_slice_rows",
         "_snapshot",
+        "_total",
         "_with_total",
+        "on_counted",
     )
 
     def __init__(
@@ -191,7 +192,7 @@ class RangeScan:
         page: Page,
         slice_rows: int,
         marks: dict[bytes, int],
-        on_done: Callable[[Result], None] | None = None,
+        total: int | None,
     ) -> None:
         assert slice_rows > 0, "slice_rows must be positive"
         self._count_only = self._is_counting = query.count_only
@@ -200,15 +201,17 @@ class RangeScan:
         """The number of keys after the page."""
         self._marks = marks
         self._new_marks: list[tuple[bytes, int]] = []
-        self._on_done = on_done
+        self._total = total
+        self.on_counted: Callable[[int], None] | None = None
+        """Receives the size of the range, if the query counts it."""
         self._snapshot = snapshot
         self._rows = rows
         self._page = page
         self._slice_rows = slice_rows
 
-    def advance(self) -> Result | None:
+    def advance(self, seconds: float = SLICE_SECONDS) -> Result | None:
         """Read the next rows. Return the query's result, or None if another call is needed."""
-        rows_left, time_slice = self._slice_rows, TimeSlice(self._snapshot.clock)
+        rows_left, time_slice = self._slice_rows, TimeSlice(self._snapshot.clock, seconds)
         if not self._is_counting:
             rows_left = self._fill(rows_left, time_slice)
         if rows_left <= 0 or (self._is_counting and not self._count(rows_left, time_slice)):
@@ -217,13 +220,14 @@ class RangeScan:
         page = self._page
         for row_key, counted in self._new_marks:
             self._marks[row_key] = self._counted - counted
+        total = page.count + self._counted
         if self._with_total:
-            page.result.range.total = page.count + self._counted
+            page.result.range.total = total
         if self._count_only:
-            page.count = self._counted
+            page.count = total
         page.finish()
-        if self._on_done is not None:
-            self._on_done(page.result)
+        if self.on_counted is not None:
+            self.on_counted(total)
         return page.result
 
     def _fill(self, rows_left: int, time_slice: TimeSlice) -> int:
@@ -249,6 +253,9 @@ class RangeScan:
 
     def _count(self, rows_left: int, time_slice: TimeSlice) -> bool:
         """Count up to `rows_left` more rows. Return whether the count is complete."""
+        if self._total is not None:
+            self._counted = self._total - self._page.count
+            return True
         marks, counted = self._marks, self._counted
         has_marks, check_at = bool(marks), rows_left
         for found in self._rows:
