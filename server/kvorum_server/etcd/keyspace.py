@@ -5,8 +5,6 @@ watches. A cluster with several partitions therefore needs the option ``--etcd-t
 the prefix ``{NAME}`` to every key, and kvorum stores all keys with that prefix in one partition.
 """
 
-import contextlib
-from collections.abc import Iterator
 from typing import Final
 
 from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, prefix_end
@@ -14,6 +12,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.etcd.errors import EMPTY_KEY, EtcdError, kvorum_failure
+from kvorum_server.gateway.hold import Hold
 from kvorum_server.gateway.statuses import NO_LEADER
 from kvorum_server.gateway.subscription import has_current_replica
 from kvorum_server.kv.machine import KvMachine
@@ -100,22 +99,17 @@ class Keyspace:
         """The cluster's feature level, as far as this node knows."""
         return self._manager.directory.level
 
-    @contextlib.contextmanager
-    def hold_history(self) -> Iterator[None]:
+    def hold_history(self) -> Hold:
         """Keep this node's replica from deleting the revisions that are compacted during a ``with``
         block. Queries with ``includes_compacted`` can still read them.
         """
         replica = self._manager.replicas.get(self.group)
         machine = None if replica is None else replica.machine
         if not isinstance(machine, KvMachine):
-            yield
-            return
-        revision = machine.status().compacted_revision
-        machine.cleaner.hold(revision)
-        try:
-            yield
-        finally:
-            machine.cleaner.release(revision)
+            return Hold(lambda: None)
+        cleaner, revision = machine.cleaner, machine.status().compacted_revision
+        cleaner.hold(revision)
+        return Hold(lambda: cleaner.release(revision))
 
     # --- Headers ---
 

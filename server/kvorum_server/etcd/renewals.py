@@ -1,4 +1,4 @@
-"""Combines the lease renewals of a user's streams into one command per event loop iteration."""
+"""Combines the lease renewals of a user's streams into few commands."""
 
 import asyncio
 
@@ -6,6 +6,9 @@ from kvorum import KvorumError, PermissionDenied
 from kvorum_server.etcd.context import Context, batch_of
 from kvorum_server.gateway.user_clients import key_of
 from kvorum_server.transport.http2.stepper import Pending
+
+COLLECT_SECONDS_MAX = 0.01
+"""How long renewals wait for the user's previous command, to share the next one."""
 
 
 class Renewal(Pending):
@@ -26,6 +29,7 @@ class Renewals:
         self._open: dict[object, list[Renewal]] = {}
         self._sizes: dict[object, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._in_flight: dict[object, asyncio.Future[None]] = {}
 
     async def renew(self, context: Context, leases: list[int]) -> list[int]:
         """Renew `leases` and return their TTLs in milliseconds; 0 for a lease that has ended."""
@@ -47,6 +51,9 @@ class Renewals:
         return renewal.ttls_ms
 
     async def _send(self, key: object, context: Context, renewals: list[Renewal]) -> None:
+        if key in self._in_flight:
+            await asyncio.wait([self._in_flight[key]], timeout=COLLECT_SECONDS_MAX)
+        done = self._in_flight[key] = asyncio.get_running_loop().create_future()
         if self._open.get(key) is renewals:
             del self._open[key], self._sizes[key]
         ttls_ms: list[int] = []
@@ -55,6 +62,9 @@ class Renewals:
             ttls_ms = await _renew(context, [lease for one in renewals for lease in one.leases])
         except KvorumError as failure:
             error = failure
+        done.set_result(None)
+        if self._in_flight.get(key) is done:
+            del self._in_flight[key]
         start = 0
         for renewal in renewals:
             end = start + len(renewal.leases)

@@ -26,6 +26,7 @@ from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.events import Event
+from kvorum_server.gateway.hold import Hold
 from kvorum_server.gateway.limits import PAGE_BYTES, Limits, PageSource
 from kvorum_server.gateway.local_requests import STALE
 from kvorum_server.gateway.node_client import NodeClient
@@ -296,11 +297,11 @@ class Backend:
                     post(page)
                     page.clear()  # the suspended scan still refers to the list
 
-    def count_watches(self, count: int = 1) -> contextlib.AbstractContextManager[None]:
+    def count_watches(self, count: int = 1) -> Hold:
         """Count `count` watches during a ``with`` block. Raise Busy above a limit."""
         return self.limits.watches.hold(self.connection, self.limited_user(), count)
 
-    def count_scan(self) -> contextlib.AbstractContextManager[None]:
+    def count_scan(self) -> Hold:
         """Count a scan during a ``with`` block. Raise Busy above a limit."""
         return self.limits.scans.hold(self.connection, self.limited_user())
 

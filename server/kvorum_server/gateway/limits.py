@@ -1,9 +1,7 @@
 """The limits on the gateway's calls, scans and watches, each shared fairly between connections."""
 
 import asyncio
-import contextlib
 from collections import Counter
-from collections.abc import Iterator
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
@@ -11,6 +9,7 @@ from kvorum import Busy
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.config import Config
+from kvorum_server.gateway.hold import Hold
 from kvorum_server.transport.http2.budgets import REQUEST_BYTES_MAX
 
 PAGE_BYTES: Final = 1 << 20
@@ -43,8 +42,7 @@ class StreamLimit:
         self._shares = FairShareLimiter(requests_max=node[1], bytes_max=1)
         self._by_user: Counter[int] = Counter()
 
-    @contextlib.contextmanager
-    def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Iterator[None]:
+    def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Hold:
         """Count `count` streaming calls, such as watches or scans, as open during a ``with`` block.
         Raise Busy if that would exceed the per-connection, per-user or per-node limit.
         """
@@ -59,13 +57,14 @@ class StreamLimit:
                 f"{self._noun} ({option}); close some {self._noun} or use another node"
             )
         self._by_user[user] += count
-        try:
-            yield
-        finally:
+
+        def release() -> None:
             self._shares.release(connection, count)
             self._by_user[user] -= count
             if not self._by_user[user]:
                 del self._by_user[user]
+
+        return Hold(release)
 
     def _check(self, holder: str, option: tuple[str, int], wanted: int) -> None:
         name, limit = option

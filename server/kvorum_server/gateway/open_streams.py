@@ -1,13 +1,13 @@
 """Ends long-running calls when their credentials become invalid or the node stops."""
 
 import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Container, Iterator
+from collections.abc import Awaitable, Callable, Container
 from typing import TypeAlias
 
 from kvorum import ClientClosed
 from kvorum_proto.command_pb2 import NOT_LEADER, UNAVAILABLE, Error
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.gateway.hold import Hold
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -48,7 +48,6 @@ class OpenStreams:
     def __len__(self) -> int:
         return sum(map(len, self._calls.values()))
 
-    @contextlib.contextmanager
     def hold(
         self,
         method: str,
@@ -57,7 +56,7 @@ class OpenStreams:
         interrupt: Interrupt,
         *,
         is_endless: bool,
-    ) -> Iterator[None]:
+    ) -> Hold:
         """Call `interrupt` if the client loses its permission for `method` during the block.
 
         With `is_endless`, also call it when the node stops, and raise ClientClosed if it is already
@@ -66,14 +65,16 @@ class OpenStreams:
         if self._is_stopping and is_endless:
             raise ClientClosed()
         key = (method, caller, identity is None)
-        self._calls.setdefault(key, {})[interrupt] = is_endless
+        calls = self._calls.setdefault(key, {})
+        calls[interrupt] = is_endless
         self._schedule_check()
-        try:
-            yield
-        finally:
-            del self._calls[key][interrupt]
-            if not self._calls[key]:
+
+        def release() -> None:
+            del calls[interrupt]
+            if not calls:
                 del self._calls[key]
+
+        return Hold(release)
 
     async def run_endless(
         self,

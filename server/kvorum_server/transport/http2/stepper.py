@@ -9,6 +9,8 @@ import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Final
 
+_ENDED: Final = object()
+
 _steppers: Final[list["Stepper"]] = []
 """The steppers whose coroutines are running, innermost last."""
 
@@ -54,7 +56,7 @@ class Stepper:
     def __init__(
         self, work: Coroutine[Any, None, None], failed: Callable[[Exception], None]
     ) -> None:
-        self._work = work
+        self._work = work.__await__()
         self._failed: Callable[[Exception], None] | None = failed
         """None once the coroutine has ended, which also breaks the cycle with its call."""
         self._awaited: Any = None
@@ -69,10 +71,9 @@ class Stepper:
                 self._must_cancel = False
                 awaited = self._work.throw(asyncio.CancelledError())
             else:
-                awaited = self._work.send(None)
+                awaited = next(self._work, _ENDED)  # catching StopIteration is much slower
         except (StopIteration, asyncio.CancelledError):
-            self._failed = None
-            return
+            awaited = _ENDED
         except Exception as error:  # noqa: BLE001 - reported, like the exception of a task
             failed, self._failed = self._failed, None
             assert failed is not None, "a coroutine ends once"
@@ -80,6 +81,9 @@ class Stepper:
             return
         finally:
             _steppers.pop()
+        if awaited is _ENDED:
+            self._failed = None
+            return
         self._awaited = awaited
         if isinstance(awaited, Pending):
             awaited.stepper = self
