@@ -8,6 +8,9 @@ from kvorum_server.replica.requests import COLLECTED_COMMANDS_MAX, FAST_COMMIT_A
 from kvorum_server.types import Envelope, HeartbeatResponse
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, put, trio
 
+RENEWAL = wire.Submission(lease_keep_alive={"leases": [1]})
+GET_AS_RANGE = wire.Submission(txn={"success": [{"range": {"key": b"k", "range_end": b"k\0"}}]})
+
 
 def cluster_with_commits_of(milliseconds):
     cluster = trio()
@@ -51,9 +54,22 @@ def test_collected_commands_are_appended_without_a_commit(cause):
     assert last_index(leader) == before + 1
 
 
-def test_collected_command_is_safe_to_retry_after_leader_change():
+@pytest.mark.parametrize(("command", "urgent"), [(RENEWAL, True), (GET_AS_RANGE, False)])
+def test_renewals_and_txns_with_gets_share_an_entry(command, urgent):
     cluster, leader = cluster_with_commits_of(1)
-    (appended,), (collected,) = leader.propose(put(b"first")), leader.propose(put(b"next"))
+    leader.propose(put(b"first"))
+    before = last_index(leader)
+    requests = [leader.propose(command, urgent=urgent)[0] for _ in range(4)]
+    cluster.settle()
+    assert last_index(leader) == before + 1
+    assert not any(leader.answers[request].HasField("error") for request in requests)
+
+
+@pytest.mark.parametrize(("command", "urgent"), [(RENEWAL, True), (put(b"next"), False)])
+def test_collected_command_is_safe_to_retry_after_leader_change(command, urgent):
+    cluster, leader = cluster_with_commits_of(1)
+    (appended,) = leader.propose(put(b"first"))
+    (collected,) = leader.propose(command, urgent=urgent)
     other = cluster.machines[1]
     later = HeartbeatResponse(leader.replica.consensus.term + 1)
     envelope = Envelope(GROUP, other.replica.replica, leader.replica.replica, later)
