@@ -286,7 +286,7 @@ def test_malformed_parts_of_a_transaction_are_a_result_even_past_admission() -> 
 
 
 def test_a_path_names_the_branch_of_every_nested_transaction() -> None:
-    assert Path(True, (Path(False, ()),)).nested[0].succeeded is False
+    assert Path(True, [], [Path(False, [], [])]).nested[0].succeeded is False
 
 
 # --- Queries ---

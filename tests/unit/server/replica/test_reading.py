@@ -23,10 +23,10 @@ from tests.unit.server.multigroup.manager_setup import (
 SLICED = dataclasses.replace(CONFIG, scan_slice_rows=2)
 
 
-def count_all() -> Query:
+def count_all(number: int = 0) -> Query:
     """Return a query that counts keys by scanning rows."""
-    # The range omits some keys, because the count of the whole partition is cached.
-    return Query(range=wire.Range(key=b"\x02", range_end=b"\x00", count_only=True))
+    # Each number has its own range, because the count of a range is kept.
+    return Query(range=wire.Range(key=b"\x02%d" % number, range_end=b"\x00", count_only=True))
 
 
 def filled(count: int) -> Machine:
@@ -91,7 +91,7 @@ def test_long_scan_takes_many_turns_without_blocking_reads() -> None:
 
 def test_many_scans_take_turns() -> None:
     machine = filled(20)
-    scans = machine.ask(*[count_all()] * (SLICES_PER_TURN + 1))
+    scans = machine.ask(*map(count_all, range(SLICES_PER_TURN + 1)))
     while machine.turn().again:
         assert machine.replica.requests.reads.waiting > 0
     assert [machine.answers[scan].range.count for scan in scans] == [20] * len(scans)
@@ -129,7 +129,7 @@ def test_long_scan_sends_empty_replies_until_its_result() -> None:
 
 def test_many_scans_share_limited_slices_per_turn() -> None:
     machine = filled(20)
-    scans = machine.ask(*[count_all()] * 40)
+    scans = machine.ask(*map(count_all, range(40)))
     turns = 0
     while machine.turn().again:
         turns += 1
@@ -140,7 +140,7 @@ def test_many_scans_share_limited_slices_per_turn() -> None:
 
 def test_many_scans_do_not_starve_other_connections() -> None:
     machine = filled(20)
-    flood = machine.ask(*[count_all()] * 400)
+    flood = machine.ask(*map(count_all, range(400)))
     (quick,) = machine.ask(get(b"key 00"), connection=CLIENT + 1)
     assert quick in machine.answers
     (scan,) = machine.ask(count_all(), connection=CLIENT + 1)
@@ -179,7 +179,7 @@ def test_reply_bytes_per_turn_are_limited() -> None:
 
 def test_open_scans_per_connection_are_limited() -> None:
     machine = filled(20)
-    machine.ask(*[count_all()] * (SCANS_OPEN_MAX * 3))
+    machine.ask(*map(count_all, range(SCANS_OPEN_MAX * 3)))
     readers = machine.replica.requests.reads
     most = 0
     while machine.turn().again:

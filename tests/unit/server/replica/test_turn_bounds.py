@@ -127,8 +127,9 @@ def delete_range() -> Submission:
     return Submission(delete_range=wire.DeleteRange(key=FIRST, range_end=END))
 
 
-def count() -> Query:
-    return Query(range=wire.Range(key=b"\x02", range_end=END, count_only=True))
+def count(number: int) -> Query:
+    """Return a count with its own range, so that it needs a scan."""
+    return Query(range=wire.Range(key=b"\x02%d" % number, range_end=END, count_only=True))
 
 
 def large_txn(number: int) -> Submission:
@@ -181,7 +182,7 @@ def test_work_per_turn_is_bounded_under_any_load() -> None:
     gets = leader.request(200)
     leader.turn(
         Proposed(CLIENT, GROUP, commands, encoded(*submissions)),
-        Queried(CLIENT, GROUP, counts, (count(),) * 200),
+        Queried(CLIENT, GROUP, counts, tuple(map(count, range(200)))),
         Queried(CLIENT, GROUP, gets, (get(b"key 000"),) * 200),
     )
     run_until_idle(cluster)
@@ -196,7 +197,7 @@ def test_work_per_turn_is_bounded_under_any_load() -> None:
 def test_leader_sends_heartbeats_during_backlog() -> None:
     cluster = filled()
     leader, *_ = cluster.machines
-    leader.turn(Queried(CLIENT, GROUP, leader.request(200), (count(),) * 200))
+    leader.turn(Queried(CLIENT, GROUP, leader.request(200), tuple(map(count, range(200)))))
     cluster.deliver()  # send the read round
     cluster.deliver()  # deliver the responses
     turns = 0
