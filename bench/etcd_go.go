@@ -103,7 +103,7 @@ func (l *load) list() {
 	expect("keys", listed, l.pods)
 }
 
-// count also writes a key, so that a server cannot reuse the count of the same revision.
+// count also writes a key, so that each count is of another revision.
 func (l *load) count() {
 	response := must(l.client.Get(l.ctx, podPrefix, clientv3.WithPrefix(), clientv3.WithCountOnly()))
 	expect("keys", int(response.Count), l.pods)

@@ -22,7 +22,7 @@ IN_FLIGHT_X, SCALE_LEFT, SCALE_RIGHT, RATIO_X = 270, 300, 640, 690
 TITLES = {
     "prefix": "read 5 keys by prefix",
     "list": "paged list of all keys",
-    "count": "count of all keys",
+    "count": "repeated count of all keys",
     "mixed": "get during a list",
     "update": "watched compare-and-swap",
     "lock": "lock and unlock",
