@@ -7,29 +7,14 @@ at scrape time.
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final
 
 from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Effects, Served, Transition
 from kvorum_server.transport.rejections import Rejections
 from kvorum_server.types import GroupId
 
-BOUNDS: Final = (
-    0.0005,
-    0.001,
-    0.0025,
-    0.005,
-    0.01,
-    0.025,
-    0.05,
-    0.1,
-    0.25,
-    0.5,
-    1.0,
-    2.5,
-    5.0,
-    10.0,
-)
+# Not Final, because mypyc reports a final tuple of floats as unset.
+BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 """Upper bounds of the histogram buckets, in seconds. A final bucket is unbounded."""
 
 
