@@ -37,7 +37,6 @@ from kvorum_server.kv.transaction import Transactions
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import Table, table_range
-from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS
 
 
 class Queries:
@@ -217,7 +216,7 @@ class Queries:
             start, end = table_range(versions.space, Table.CURRENT, query.key, query.range_end)
             total = versions.counts.find(start, end)
         scan = RangeScan(query, snapshot, rows, page, self._config.scan_slice_rows, marks, total)
-        result = scan.advance(SHORT_SLICE_SECONDS)
+        result = scan.advance()
         if result is None and total is None and start < end:
             scan.on_counted = versions.counts.track(start, end)
         return result or scan

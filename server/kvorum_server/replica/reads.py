@@ -25,7 +25,6 @@ from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.read_ahead import ReadAhead
 from kvorum_server.replica.timing import ERROR
 from kvorum_server.state_machine import RunningScan
-from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS, SLICE_SECONDS
 from kvorum_server.types import GroupId
 
 SCANS_OPEN_MAX: Final = 8
@@ -41,8 +40,6 @@ KEEP_ALIVE_SECONDS: Final = 0.1
 
 Without them, the client would resend the query to other nodes and finally close the connection.
 """
-
-CONTENTION_SECONDS: Final = 1.0
 
 RANGE_ROWS_MIN: Final = 64
 """The minimum cost of a range query, in rows. A query that reads fewer rows still uses this much of
@@ -61,22 +58,14 @@ query, arrival time in seconds).
 class PendingRead:
     """A query that is ready to run, with its range scan if one has started."""
 
-    __slots__ = (
-        "allowed_at",
-        "arrived_at",
-        "kept_alive_at",
-        "locked_since",
-        "query",
-        "scan",
-        "stepped_until",
-    )
+    __slots__ = ("allowed_at", "arrived_at", "kept_alive_at", "locked_since", "query", "scan")
 
     def __init__(self, query: Query, arrived_at: float, allowed_at: float) -> None:
         self.query = query
         self.scan: RunningScan | None = None
         self.arrived_at = arrived_at
         self.allowed_at = allowed_at
-        self.kept_alive_at = self.stepped_until = allowed_at
+        self.kept_alive_at = allowed_at
         self.locked_since: int | None = None
         """The time at which a transaction's lock first blocked the query, in milliseconds on the
         Raft group's clock. None if the query was never blocked.
@@ -216,7 +205,6 @@ class ReadQueue:
         """The replica's applied log index when a transaction's lock last blocked any query. Blocked
         queries are retried when the applied index changes.
         """
-        self._contended_until = 0.0
         self._last_token = 0
         self.waiting = 0
 
@@ -394,7 +382,7 @@ class ReadQueue:
             else:
                 budget.rows -= self._config.scan_slice_rows
                 self._close(connection)
-                outcome = scan.advance(self._step_seconds(read, responses.moment)) or scan
+                outcome = scan.advance() or scan
             if isinstance(outcome, Result):
                 if outcome.HasField("history"):
                     _name_authors(outcome.history, responses.outbox.name_of)
@@ -407,19 +395,6 @@ class ReadQueue:
             responses.keep_alive(connection, read)
             is_at_limit = self._open[connection] >= SCANS_OPEN_MAX
             self._ranges.put(connection, request, read, first=is_at_limit)
-
-    def note_request(self, moment: float) -> None:
-        """Record a new request. If a scan has delayed it, scans use short steps for a while."""
-        if self._open:
-            self._contended_until = moment + CONTENTION_SECONDS
-
-    def _step_seconds(self, read: PendingRead, moment: float) -> float:
-        seconds = SLICE_SECONDS
-        if moment < self._contended_until:
-            # The step grows with the other work, so that a busy node does not starve the scan.
-            seconds = min(seconds, max(SHORT_SLICE_SECONDS, (moment - read.stepped_until) / 2))
-        read.stepped_until = moment + seconds
-        return seconds
 
     def _finish(
         self,

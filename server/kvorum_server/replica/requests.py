@@ -141,7 +141,6 @@ class Requests:
         replica = self._replica
         connection, ids = proposed.connection, proposed.ids
         from_node = connection == NODES
-        self.reads.note_request(outbox.moment)
         # Requests from nodes are exempt from the limit: they release locks, which reduces the load.
         waiting = 0 if proposed.urgent or from_node else self._pending_commands + len(ids)
         rejection = self._check_request(waiting)
@@ -191,7 +190,6 @@ class Requests:
         """
         replica = self._replica
         connection = queried.connection
-        self.reads.note_request(outbox.moment)
         serves_as_follower = level >= FOLLOWER_READS_LEVEL and not replica.is_leader
         for request, query in zip(queried.ids, queried.queries, strict=True):
             error = check_query_lengths(query, self._config)

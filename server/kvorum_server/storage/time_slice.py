@@ -8,8 +8,6 @@ from collections.abc import Callable
 from typing import Final
 
 SLICE_SECONDS: Final = 0.01
-SHORT_SLICE_SECONDS: Final = 0.0001
-"""The step of a scan beside other requests, each of which needs several turns."""
 
 
 def stopped_clock() -> float:
