@@ -60,9 +60,6 @@ from kvorum_server.storage.rows import (
 NOT_CACHED: Final = b""
 """The sentinel for a cache miss. It is the empty byte string, which is never a valid row."""
 
-FIRST_KEY: Final = b"\x01"
-"""The first user key. Lower keys are reserved for the client library's locks and queues."""
-
 FIRST_REVISION: Final = 1
 """The revision of an empty group."""
 
