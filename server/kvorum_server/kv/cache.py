@@ -10,18 +10,15 @@ The cached rows of a deleted replica are not removed explicitly. They are never 
 a running node never reuses a prefix, so they are evicted eventually.
 """
 
+from collections import OrderedDict
 from typing import Final
 
-ROW_OVERHEAD_BYTES: Final = 160
-"""Approximate memory overhead of one dictionary entry and two bytes objects."""
+ROW_OVERHEAD_BYTES: Final = 200
+"""Approximate memory overhead of one OrderedDict entry and two bytes objects."""
 
 
 class RowCache:
-    """A cache of storage engine rows (key-value pairs), limited to about ``bytes_max``.
-
-    It approximates LRU with two generations. A row that is used moves to the young generation. When
-    that reaches half the limit, it becomes the old generation and the previous old one is dropped.
-    A lookup costs at most two dictionary accesses.
+    """An LRU cache of rows, limited to about `bytes_max`.
 
     The size is an estimate: the bytes of keys and rows plus a fixed overhead per row.
 
@@ -31,41 +28,37 @@ class RowCache:
     (b'1', None, b'not here')
     """
 
-    __slots__ = ("_bytes_max", "_old", "_young", "_young_bytes")
+    __slots__ = ("_bytes_free", "_rows")
 
     def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max // 2
-        self._young: dict[bytes, bytes | None] = {}
-        self._old: dict[bytes, bytes | None] = {}
-        self._young_bytes = 0
+        self._bytes_free = bytes_max
+        self._rows: OrderedDict[bytes, bytes | None] = OrderedDict()
 
     def find(self, key: bytes, missing: bytes | None = None) -> bytes | None:
-        """Return the cached value for `key`, or None if the key is cached as nonexistent. On a
-        cache miss, return the value passed as `missing`.
-        """
-        row = self._young.get(key, missing)
+        """Return the cached row, None if it is cached as nonexistent, or else `missing`."""
+        row = self._rows.get(key, missing)
         if row is not missing:
-            return row
-        row = self._old.get(key, missing)
-        if row is not missing:
-            self.put(key, row)
+            self._rows.move_to_end(key)
         return row
 
     def peek(self, key: bytes) -> bytes | None:
         """Return the cached row or None, without counting this as a use."""
-        young = self._young
-        return young[key] if key in young else self._old.get(key)
+        return self._rows.get(key)
 
     def put(self, key: bytes, row: bytes | None) -> None:
         """Cache `row` for `key`. None records that the row does not exist."""
-        self._young[key] = row
-        self._young_bytes += len(key) + ROW_OVERHEAD_BYTES + (len(row) if row is not None else 0)
-        if self._young_bytes > self._bytes_max:
-            self._old = self._young
-            self._young = {}
-            self._young_bytes = 0
+        self.forget(key)
+        self._rows[key] = row
+        self._bytes_free -= _size(key, row)
+        while self._bytes_free < 0:
+            key, row = self._rows.popitem(False)
+            self._bytes_free += _size(key, row)
 
     def forget(self, key: bytes) -> None:
         """Remove `key` from the cache."""
-        self._young.pop(key, None)
-        self._old.pop(key, None)
+        if key in self._rows:
+            self._bytes_free += _size(key, self._rows.pop(key))
+
+
+def _size(key: bytes, row: bytes | None) -> int:
+    return ROW_OVERHEAD_BYTES + len(key) + (0 if row is None else len(row))

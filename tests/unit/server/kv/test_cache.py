@@ -51,3 +51,14 @@ def test_zero_size_cache_holds_at_most_one_row() -> None:
     cache.put(b"a", b"1")
     cache.put(b"b", b"1")
     assert cache.find(b"a", NOT_CACHED) is NOT_CACHED
+
+
+def test_working_set_within_limit_stays_cached() -> None:
+    keys = [b"%02d" % number for number in range(100)]
+    cache = RowCache(bytes_max=len(keys) * (ROW_OVERHEAD_BYTES + 3))
+    for key in keys + random.Random(1).choices(keys, k=1000) + keys:
+        cache.put(key, b"v")
+        cache.find(key)
+    assert [cache.peek(key) for key in keys] == [b"v"] * 100
+    cache.put(b"xx", b"v")
+    assert [key for key in keys if cache.peek(key) is None] == [b"00"]
