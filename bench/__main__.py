@@ -28,7 +28,7 @@ ROWS = {
     "etcd": etcd_api.ROWS,
     "client": library.CLIENT_ROWS,
     "options": library.OPTION_ROWS,
-    "revisions": library.REVISION_ROWS,
+    "revisions": library.CLIENT_ROWS,
 }
 """The workloads of each benchmark that compares two clusters."""
 BENCHMARKS = (*ROWS, "transactions", "storage", "large")

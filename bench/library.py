@@ -19,13 +19,11 @@ from tests.kit.guarded import GuardedCluster
 PAUSED_SECONDS, RUNNING_SECONDS = 0.020, 0.005
 """How long a slow follower is stopped, and how long it runs in between."""
 
-REVISION_ROWS = tuple(
-    Row(f"{operation}-{count}", operation, count, "")
-    for operation in ("put", "get")
-    for count in (1, 256)
-)
 CLIENT_ROWS = (
-    *REVISION_ROWS,
+    Row("put-1", "put", 1, ""),
+    Row("put-256", "put", 256, ""),
+    Row("get-1", "get", 1, ""),
+    Row("get-256", "get", 256, ""),
     Row("lock-1", "lock", 1, ""),
     Row("lock-64", "lock", 64, ""),
     Row("handoff-32", "lock/one/each", 32, ""),
