@@ -179,6 +179,7 @@ class NodeFeeds:
         "cancelled",
         "created",
         "feeds",
+        "lagging_until",
         "link",
         "listeners",
         "probed_at",
@@ -199,6 +200,8 @@ class NodeFeeds:
         """Maps a Raft group to the time until which this node is not asked to watch that group,
         for example because the node rejected an earlier request.
         """
+        self.lagging_until: dict[int, float] = {}
+        """The time until which other nodes are preferred, by group."""
         self.begin(0.0)
 
     def begin(self, now: float) -> None:

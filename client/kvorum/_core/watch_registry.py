@@ -16,7 +16,7 @@ available, the client tries the other nodes, because its routing table may be ou
 a monotonic time in seconds. The function `jitter` returns random numbers in [0, 1).
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 
 from kvorum._core.call import Promise, too_large
@@ -172,16 +172,16 @@ class WatchRegistry:
                     self._wait(paused)
         return True
 
-    def leave(self, feed: Feed, now: float) -> None:
-        """Cancel the watch subscription `feed` on its current node, so that the next `flush` can
-        resume it on another node.
+    def behind(self, reader: Reader, revisions: Mapping[int, int]) -> list[Feed]:
+        """Return the feeds of `reader` that have not reached their group's entry in `revisions`."""
+        self._apply_progress(reader)
+        return [feed for feed in reader.feeds if feed.revision <= revisions[feed.group]]
 
-        Call this after detecting that the current node lags behind the leader.
-        """
+    def leave(self, feed: Feed, now: float) -> None:
+        """Move `feed` from its lagging node to another one, if any can serve it."""
         stream = feed.carrier
         if stream is not None:
-            # Avoid the lagging node for a while.
-            stream.rejected_until[feed.group] = now + AVOID_SECONDS * self._jitter()
+            stream.lagging_until[feed.group] = now + AVOID_SECONDS * self._jitter()
             stream.release(feed)
             self._wait(feed)
 
@@ -435,10 +435,11 @@ class WatchRegistry:
                 and stream.rejected_until.get(group, 0.0) <= now
             )
 
-        def cost(stream: NodeFeeds) -> tuple[bool, bool, int, bool, float]:
+        def cost(stream: NodeFeeds) -> tuple[bool, bool, bool, int, bool, float]:
             link = stream.link
             is_open = link.state is LinkState.READY
             return (
+                stream.lagging_until.get(group, 0.0) > now,
                 _should_avoid(link, now),
                 not self._dispatcher.directory.may_hold(group, link.address),
                 len(stream.feeds) // self._feeds_per_stream,

@@ -320,7 +320,7 @@ class Watch:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(CHECK_SECONDS):
                         await self.request_progress()
-                behind = [feed for feed in reader.feeds if feed.revision <= revisions[feed.group]]
+                behind = self._connections.watches.behind(reader, revisions)
                 if not behind:
                     return
                 await asyncio.sleep(CHECK_SECONDS)

@@ -15,7 +15,7 @@ import pytest
 
 from kvorum import AsyncClient
 from tests.simulator.clients.process import Process
-from tests.simulator.scenarios.process_cluster import ProcessCluster, quiet_cluster
+from tests.simulator.scenarios.process_cluster import ProcessCluster, quiet_cluster, run_processes
 
 LATE_SECONDS = 2.5
 """The longest time that a client on a partitioned node may take to notice that its wait is over.
@@ -136,3 +136,25 @@ def test_waiter_on_partitioned_node_still_wakes_up(before: Scene, after: Scene) 
     late = list(islice(filter(None, found), 3))
     assert len(late) == 3
     assert max(late) < LATE_SECONDS
+
+
+@pytest.mark.parametrize(("before", "after"), SCENES, ids=lambda scene: scene.__name__)
+def test_waiter_on_healthy_node_keeps_its_watch_and_wakes_promptly(before, after):
+    async def program(process):
+        async def wait():
+            async with after(waiting):
+                pass
+
+        async with process.client() as other, process.client() as waiting:
+            async with before(other):
+                task = asyncio.create_task(wait())
+                await asyncio.sleep(0.4)
+                (stream,) = waiting._caller.connections.watches._streams.values()
+                numbers = list(stream.feeds)
+                for _ in range(10):
+                    await other.put("unrelated", "")
+                    await asyncio.sleep(0.5)
+                assert list(stream.feeds) == numbers != []
+            await asyncio.wait_for(task, 0.1)
+
+    run_processes(program)

@@ -541,3 +541,15 @@ def test_every_event_is_delivered_once_under_random_faults(seed: int, steps: int
         assert [(one.revision, one.key, one.version) for one in events] == [
             (item.mod_revision, item.key, item.version) for item in expected_items
         ]
+
+
+@pytest.mark.parametrize(("others_reject", "expected"), [(False, "n2:1"), (True, "n1:1")])
+def test_watch_leaves_lagging_node_only_if_another_serves_it(others_reject, expected):
+    setup = Setup()
+    reader = setup.watch()
+    setup.exchange_frames()
+    assert setup.carriers(reader) == ["n1:1"]
+    setup.nodes["n2:1"].is_busy = setup.nodes["n3:1"].is_busy = others_reject
+    setup.watches.leave(reader.feeds[0], setup.now)
+    setup.exchange_frames()
+    assert setup.carriers(reader) == [expected]
