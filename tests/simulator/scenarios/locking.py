@@ -23,6 +23,7 @@ class Locking:
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
         self._maybe_inject_fault = run.maybe_inject_fault
+        self._maybe_suspend = run.maybe_suspend
         self._resource = run.resource(NAME)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
@@ -32,7 +33,9 @@ class Locking:
         async with kv.lock(NAME, ttl=ttl, timeout=timeout, reentrant=True) as lock:
             with self._resource.hold(process, lock.token, lock.lost.is_set):
                 steps, step_mean = self._generator.randrange(4), 0.05
-                if self._maybe_inject_fault(process):
+                # Only with a long TTL does a holder wake up long before its next renewal.
+                is_suspended = ttl == TTL and self._maybe_suspend(process, 0.5)
+                if is_suspended or self._maybe_inject_fault(process):
                     steps, step_mean = 4, ttl / 2  # work for longer than the TTL
                 async with lock:
                     await self._resource.write(lock.token)

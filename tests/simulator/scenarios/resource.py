@@ -8,7 +8,7 @@ The resource also tracks its holders and raises Violation in these cases:
 
 * A token is issued twice, or a later holder has a smaller token. Tokens must increase in the order
   in which the waiters arrived.
-* A process enters or writes while an earlier holder does not know that it lost the lock. Paused
+* A process has entered, and an earlier holder does not know that it lost the lock. Paused
   holders are exempt. If clocks drift, only the tokens are checked.
 """
 
@@ -20,6 +20,8 @@ from dataclasses import dataclass
 
 from tests.simulator.clients.process import Process
 from tests.simulator.world.scheduler import MILLISECOND, Action, Scheduler
+
+CHECK_INTERVAL = 10 * MILLISECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +59,8 @@ class Resource:
         process.require(token > self._entered, f"{enters} after the newer token {self._entered}")
         process.note(f"enters {self.name} with token {token}")
         self._entered = token
-        self._check_former_holders()
+        for former in self._inside if self._clocks_agree else ():
+            self._check_former_holder(former, token)
         holder = Holder(process, token, is_lost)
         self._inside.append(holder)
         try:
@@ -68,7 +71,8 @@ class Resource:
 
     async def write(self, token: int) -> bool:
         """Write with `token`. Return False if the resource has seen a newer token."""
-        self._check_former_holders()
+        for holder in self._inside if self._clocks_agree else ():
+            self._require_notified(holder)
         response: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
         def arrive() -> None:
@@ -81,14 +85,18 @@ class Resource:
         self._later(arrive)
         return await response
 
-    def _check_former_holders(self) -> None:
-        """Check that each running holder with a superseded token knows that it lost the lock."""
-        for holder in self._inside if self._clocks_agree else ():
-            holder.process.require(
-                holder.token == self._entered or holder.is_lost() or not holder.process.is_awake,
-                f"token {self._entered} has entered {self.name}, but {holder.process.name} was not "
-                f"notified that it lost token {holder.token}",
-            )
+    def _check_former_holder(self, holder: Holder, token: int) -> None:
+        """Check `holder` periodically while `token` is the newest, because it may wake any time."""
+        if token == self._entered and holder in self._inside and holder.process.alive:
+            self._require_notified(holder)
+            self._scheduler.after(CHECK_INTERVAL, lambda: self._check_former_holder(holder, token))
+
+    def _require_notified(self, holder: Holder) -> None:
+        holder.process.require(
+            holder.token == self._entered or not holder.process.is_awake or holder.is_lost(),
+            f"token {self._entered} has entered {self.name}, but {holder.process.name} was not "
+            f"notified that it lost token {holder.token}",
+        )
 
     def _later(self, action: Action) -> None:
         self._scheduler.after(int(self._generator.expovariate(1 / MILLISECOND)), action)

@@ -290,6 +290,13 @@ class ScenarioRun:
         self._schedule.later(FAULT_DELAY_MEAN, lambda: fault(process))
         return True
 
+    def maybe_suspend(self, process: Process, chance: float) -> bool:
+        """With probability `chance`, suspend the machine of `process` soon and return True."""
+        if self._schedule.over or not self._schedule.chance(chance):
+            return False
+        self._schedule.later(FAULT_DELAY_MEAN, lambda: self._suspend(process))
+        return True
+
     def _random_process(self) -> Process:
         return self.generator.choice([one for one in self.setup.processes if one.alive])
 
