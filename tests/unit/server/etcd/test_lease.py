@@ -1,7 +1,11 @@
 """etcd's Lease service on one node."""
 
 import asyncio
+import os
+import threading
 from types import SimpleNamespace
+
+import pytest
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.etcd import renewals
@@ -59,6 +63,30 @@ async def test_combined_renewals_return_each_stream_its_own_ttl(tmp_path):
         )
         ttls = await asyncio.gather(*(combined.renew(context, [n, 99]) for n in range(1, 11)))
         assert ttls == [[(600 + lease) * 1000, 0] for lease in range(1, 11)]
+
+
+@pytest.mark.parametrize(("wait_seconds", "expected"), [(600, 1), (0, 2)])
+async def test_renewals_wait_for_previous_command_up_to_limit(
+    tmp_path, monkeypatch, wait_seconds, expected
+):
+    monkeypatch.setattr(renewals, "COLLECT_SECONDS_MAX", wait_seconds)
+    async with serving(tmp_path) as served:
+        await served.etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600, ID=7))
+        backend = served.node.gateway.backend(ANONYMOUS_CALLER)
+        context = Context(SimpleNamespace(), backend, served.node.etcd.keyspace())
+        combined, disk, calls = renewals.Renewals(4), threading.Event(), []
+        sync = os.fdatasync
+        monkeypatch.setattr(os, "fdatasync", lambda file: disk.wait() and sync(file))
+        try:
+            for _ in range(3):
+                calls.append(asyncio.ensure_future(combined.renew(context, [7])))
+                for _ in range(20):
+                    await asyncio.sleep(0)
+            later_commands = len(combined._tasks) - 1
+        finally:
+            disk.set()
+        assert await asyncio.gather(*calls) == [[600_000]] * 3
+        assert later_commands == expected
 
 
 async def test_keep_alive_ends_when_the_node_stops(tmp_path):
