@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.command_pb2 import CommandBatch, Error, Query, Result, Submission
 from kvorum_server.storage.errors import StorageError
-from kvorum_server.storage.time_slice import TimeSlice
+from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.types import FEATURE_LEVEL, DiskRead, Entry, GroupId
 
 HASH_FORMAT = 2
@@ -130,10 +130,8 @@ class DeferredRequest:
 class RunningScan(Protocol):
     """A query that reads many rows from an engine snapshot, one bounded batch at a time."""
 
-    def advance(self) -> Result | None:
-        """Read the next batch of rows for this query. Return the query's result after the last
-        batch, and None before that.
-        """
+    def advance(self, seconds: float = SLICE_SECONDS) -> Result | None:
+        """Read rows for about `seconds`. Return the result, or None if rows remain."""
         ...
 
     def close(self) -> None:

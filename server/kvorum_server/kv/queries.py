@@ -37,6 +37,7 @@ from kvorum_server.kv.transaction import Transactions
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import Table, table_range
+from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS, SLICE_SECONDS
 
 
 class Queries:
@@ -216,7 +217,8 @@ class Queries:
             start, end = table_range(versions.space, Table.CURRENT, query.key, query.range_end)
             total = versions.counts.find(start, end)
         scan = RangeScan(query, snapshot, rows, page, self._config.scan_slice_rows, marks, total)
-        result = scan.advance()
+        # Most ranges are small, and cheapest in one step. Later pages of a list are not.
+        result = scan.advance(SLICE_SECONDS if is_current else SHORT_SLICE_SECONDS)
         if result is None and total is None and start < end:
             scan.on_counted = versions.counts.track(start, end)
         return result or scan

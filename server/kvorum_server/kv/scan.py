@@ -20,7 +20,7 @@ from kvorum_server.kv.large_values import Values
 from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
 from kvorum_server.storage.rows import PREFIX_BYTES, unescape
-from kvorum_server.storage.time_slice import TimeSlice
+from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 
 Rows = Iterator[tuple[bytes, bytes] | None]
 """Current rows in scan order. None stands for skipped data, so that a scan can pause."""
@@ -209,9 +209,11 @@ class RangeScan:
         self._page = page
         self._slice_rows = slice_rows
 
-    def advance(self) -> Result | None:
+    def advance(self, seconds: float = SLICE_SECONDS) -> Result | None:
         """Read the next rows. Return the query's result, or None if another call is needed."""
-        rows_left, time_slice = self._slice_rows, TimeSlice(self._snapshot.clock)
+        if self._is_counting:  # short steps would slow down the count of millions of keys
+            seconds = SLICE_SECONDS
+        rows_left, time_slice = self._slice_rows, TimeSlice(self._snapshot.clock, seconds)
         if not self._is_counting:
             rows_left = self._fill(rows_left, time_slice)
         if rows_left <= 0 or (self._is_counting and not self._count(rows_left, time_slice)):

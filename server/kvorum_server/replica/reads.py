@@ -25,6 +25,7 @@ from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.read_ahead import ReadAhead
 from kvorum_server.replica.timing import ERROR
 from kvorum_server.state_machine import RunningScan
+from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS, SLICE_SECONDS
 from kvorum_server.types import GroupId
 
 SCANS_OPEN_MAX: Final = 8
@@ -58,18 +59,33 @@ query, arrival time in seconds).
 class PendingRead:
     """A query that is ready to run, with its range scan if one has started."""
 
-    __slots__ = ("allowed_at", "arrived_at", "kept_alive_at", "locked_since", "query", "scan")
+    __slots__ = (
+        "allowed_at",
+        "arrived_at",
+        "kept_alive_at",
+        "locked_since",
+        "query",
+        "scan",
+        "stepped_until",
+    )
 
     def __init__(self, query: Query, arrived_at: float, allowed_at: float) -> None:
         self.query = query
         self.scan: RunningScan | None = None
         self.arrived_at = arrived_at
         self.allowed_at = allowed_at
-        self.kept_alive_at = allowed_at
+        self.kept_alive_at = self.stepped_until = allowed_at
         self.locked_since: int | None = None
         """The time at which a transaction's lock first blocked the query, in milliseconds on the
         Raft group's clock. None if the query was never blocked.
         """
+
+    def next_step(self, moment: float) -> float:
+        """Return the seconds for the scan's step that starts at `moment`."""
+        # The step grows with the node's other work, so that a busy node does not starve the scan.
+        seconds = min(SLICE_SECONDS, max(SHORT_SLICE_SECONDS, (moment - self.stepped_until) / 2))
+        self.stepped_until = moment + seconds
+        return seconds
 
 
 Item = TypeVar("Item")
@@ -382,7 +398,7 @@ class ReadQueue:
             else:
                 budget.rows -= self._config.scan_slice_rows
                 self._close(connection)
-                outcome = scan.advance() or scan
+                outcome = scan.advance(read.next_step(responses.moment)) or scan
             if isinstance(outcome, Result):
                 if outcome.HasField("history"):
                     _name_authors(outcome.history, responses.outbox.name_of)

@@ -2,12 +2,14 @@
 
 import dataclasses
 
+import pytest
+
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import Query
 from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Queried, Ticked
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import SLICES_PER_TURN
-from kvorum_server.replica.reads import SCANS_OPEN_MAX, ReadQueue
+from kvorum_server.replica.reads import SCANS_OPEN_MAX, PendingRead, ReadQueue
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
@@ -221,3 +223,9 @@ def test_too_many_stale_queries_return_busy() -> None:
     stale.consistency = Query.STALE
     machine.turn(Queried(CLIENT, GROUP, (91, 92, 93, 94), (stale,) * 4))
     assert machine.error(94).code == wire.BUSY
+
+
+def test_scan_step_lasts_half_of_other_work_within_bounds():
+    read = PendingRead(Query(), 1.0, 1.0)
+    steps = [read.next_step(moment) for moment in (1.0, 1.0041, 1.0061, 2.0)]
+    assert steps == pytest.approx([0.0001, 0.002, 0.0001, 0.01])
