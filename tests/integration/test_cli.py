@@ -323,6 +323,8 @@ def test_up_in_foreground_reports_a_crash_and_stops_cleanly(tmp_path: Path) -> N
             assert " n2: down: killed by signal 9" in read_until(output, " n2: down")
             assert up(data).returncode == 0, "a second `up` restarts the node"
             assert read_until(output, r" n2: .*healthy")
+            os.kill(pids(data)["n2"], signal.SIGKILL)
+            assert " n2: down: last log line: " in read_until(output, " n2: down")
         finally:
             process.send_signal(signal.SIGTERM)
             rest = output.read()

@@ -295,6 +295,8 @@ def _print_transition(cluster: LocalCluster, view: NodeView, settings: Settings)
         return
     if number := cluster.killed_by(view.name):
         words = f"killed by signal {number}"
+    elif words:
+        words = f"last log line: {words}"
     time = datetime.now().strftime("%H:%M:%S")
     role = f"{view.role} in term {view.term}, " if view.groups else ""
     write_line(f"{time} {view.name}: {role}{view.state}{f': {words}' if words else ''}")
