@@ -7,7 +7,7 @@ import pytest
 from kvorum_proto.command_pb2 import Delete, Put, Query, Range, Submission
 from kvorum_proto.etcd_pb2 import KeyValue, RangeResponse
 from kvorum_server.config import Config
-from kvorum_server.kv.scan import MARK_KEYS
+from kvorum_server.kv.scan import COUNTS_MAX, MARK_KEYS, Marks
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.test_large_values import CountingEngine
 
@@ -69,3 +69,12 @@ def test_etcd_layout_parses_as_a_range_response() -> None:
     assert RangeResponse.FromString(found.etcd_items.SerializeToString()).kvs == [item]
     assert (found.count, len(found.items), found.HasField("total")) == (1, 0, False)
     assert harness.read(Query(range=Range(key=b"x", etcd_layout=True))).range.HasField("etcd_items")
+
+
+def test_marks_above_limit_forget_least_recently_used_revision() -> None:
+    marks, query = Marks(), Range(key=b"a", range_end=b"z")
+    for revision in range(COUNTS_MAX + 1):
+        marks.of(query, revision)[b"k"] = revision
+        assert marks.of(query, 0) == {b"k": 0}
+    assert marks.of(query, 2) == {b"k": 2}
+    assert marks.of(query, 1) == {}
