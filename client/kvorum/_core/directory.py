@@ -177,7 +177,8 @@ class Directory:
         """Return the connections to the nodes that have a replica of `group`. If those nodes are
         unknown, return the connections to all nodes.
         """
-        holders = self.holders_of(group)
+        # Two members can have the same address, if a node has taken over that of a dead one.
+        holders = dict.fromkeys(self.holders_of(group))
         return [self.link(address) for address in holders] or list(self._links.values())
 
     def nearest(self, links: list[Link]) -> list[Link]:

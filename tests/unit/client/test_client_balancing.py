@@ -235,3 +235,13 @@ def test_follower_read_of_future_revision_fails_immediately() -> None:
     (request,) = setup.flush()
     setup.answer(request, error_result(wire.FUTURE_REVISION))
     assert outcome.error is not None
+
+
+def test_address_of_two_members_is_dialled_once() -> None:
+    setup = Setup(balancing="round_robin", holders=(*NODES, *NODES))
+    setup.get(stale=True)
+    setup.flush()
+    setup.open(setup.dialled[0])
+    assert len(setup.dispatcher.directory.replicas(1)) == len(NODES)
+    setup.flush()
+    assert len(set(setup.dialled)) == len(setup.dialled)
