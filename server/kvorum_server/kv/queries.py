@@ -207,16 +207,15 @@ class Queries:
         page = Page(
             query, versions.revision, Result(), budget, values, etcd_layout=query.etcd_layout
         )
-        marks: dict[bytes, int] = {}
         is_counted = bool(query.range_end) and (query.with_total or query.count_only)
         start, end, total = b"", b"", None
-        if is_counted:
-            marks = self._marks.of(query, query.revision or versions.revision)
         # Later pages of a list name a revision and use the marks, because their ranges differ.
         if is_counted and is_current:
             start, end = table_range(versions.space, Table.CURRENT, query.key, query.range_end)
             total = versions.counts.find(start, end)
-        scan = RangeScan(query, snapshot, rows, page, self._config.scan_slice_rows, marks, total)
+        scan = RangeScan(
+            query, snapshot, rows, page, self._config.scan_slice_rows, self._marks, total
+        )
         # Most ranges are small, and cheapest in one step. Later pages of a list are not.
         result = scan.advance(SLICE_SECONDS if is_current else SHORT_SLICE_SECONDS)
         if result is None and total is None and start < end:

@@ -56,13 +56,22 @@ class Marks:
         self._marks: dict[tuple[bytes, bytes, int], dict[bytes, int]] = {}
 
     def of(self, query: Range, revision: int) -> dict[bytes, int]:
-        """Return the marks of the ranges that end like `query`. The caller may add marks."""
-        name = (query.key, b"", revision) if query.reverse else (b"", query.range_end, revision)
+        """Return the marks of the ranges that end like `query`."""
+        name = _name_of(query, revision)
         marks = self._marks.pop(name, {})
-        self._marks[name] = marks
+        if marks:
+            self._marks[name] = marks
+        return marks
+
+    def add(self, query: Range, revision: int, marks: dict[bytes, int]) -> None:
+        """Keep `marks`. At the limit, forget those of the least recently used range."""
+        self._marks.setdefault(_name_of(query, revision), {}).update(marks)
         if len(self._marks) > COUNTS_MAX:
             del self._marks[next(iter(self._marks))]
-        return marks
+
+
+def _name_of(query: Range, revision: int) -> tuple[bytes, bytes, int]:
+    return (query.key, b"", revision) if query.reverse else (b"", query.range_end, revision)
 
 
 class Budget:
@@ -176,6 +185,7 @@ class RangeScan:
         "_marks",
         "_new_marks",
         "_page",
+        "_query",
         "_rows",
         "_slice_rows",
         "_snapshot",
@@ -191,7 +201,7 @@ class RangeScan:
         rows: Rows,
         page: Page,
         slice_rows: int,
-        marks: dict[bytes, int],
+        marks: Marks,
         total: int | None,
     ) -> None:
         assert slice_rows > 0, "slice_rows must be positive"
@@ -199,6 +209,7 @@ class RangeScan:
         self._with_total = query.with_total
         self._counted = 0
         """The number of keys after the page."""
+        self._query = query
         self._marks = marks
         self._new_marks: list[tuple[bytes, int]] = []
         self._total = total
@@ -220,8 +231,9 @@ class RangeScan:
             return None
         self.close()
         page = self._page
-        for row_key, counted in self._new_marks:
-            self._marks[row_key] = self._counted - counted
+        if self._new_marks:
+            marks = {row_key: self._counted - counted for row_key, counted in self._new_marks}
+            self._marks.add(self._query, self._revision(), marks)
         total = page.count + self._counted
         if self._with_total:
             page.result.range.total = total
@@ -231,6 +243,9 @@ class RangeScan:
         if self.on_counted is not None:
             self.on_counted(total)
         return page.result
+
+    def _revision(self) -> int:
+        return self._query.revision or self._page.result.range.revision
 
     def _fill(self, rows_left: int, time_slice: TimeSlice) -> int:
         """Fill the page. Return the rest of `rows_left`, which is positive if it is complete."""
@@ -258,8 +273,8 @@ class RangeScan:
         if self._total is not None:
             self._counted = self._total - self._page.count
             return True
-        marks, counted = self._marks, self._counted
-        has_marks, check_at = bool(marks), rows_left
+        marks, counted = self._marks.of(self._query, self._revision()), self._counted
+        has_marks, check_at = bool(marks and self._query.range_end), rows_left
         for found in self._rows:
             if found is not None:
                 counted += 1

@@ -74,7 +74,8 @@ def test_etcd_layout_parses_as_a_range_response() -> None:
 def test_marks_above_limit_forget_least_recently_used_revision() -> None:
     marks, query = Marks(), Range(key=b"a", range_end=b"z")
     for revision in range(COUNTS_MAX + 1):
-        marks.of(query, revision)[b"k"] = revision
+        marks.add(query, revision, {b"k": revision})
         assert marks.of(query, 0) == {b"k": 0}
+    assert not any(marks.of(query, revision) for revision in range(100, 120))
     assert marks.of(query, 2) == {b"k": 2}
     assert marks.of(query, 1) == {}
