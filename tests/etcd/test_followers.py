@@ -138,3 +138,27 @@ async def test_hasleader_survives_a_failover_but_not_the_loss_of_the_quorum(tmp_
         async with aiohttp.ClientSession(headers={"Grpc-Metadata-Hasleader": "true"}) as session:
             response = await session.post(url, json={"key": "aw==", "serializable": True})
             assert (await response.json())["message"] == NO_LEADER[1]
+
+
+async def test_serializable_read_below_acknowledged_compaction_fails(cluster, kv):
+    async with at_follower(cluster) as (_, etcd):
+        for _ in range(10):
+            revision = (await etcd.Put(pb.PutRequest(key=b"k"))).header.revision
+            await etcd.Range(pb.RangeRequest(key=b"k"))
+            await etcd.Compact(pb.CompactionRequest(revision=revision))
+            past = pb.RangeRequest(key=b"k", revision=revision - 1, serializable=True)
+            assert (await failure(etcd.Range(past)))[1] == statuses.COMPACTED.message
+
+
+async def test_serializable_read_at_restarted_full_follower_is_current(cluster, kv):
+    async with at_follower(cluster) as (node, etcd):
+        await kv.put("k", "old")
+        await etcd.Range(pb.RangeRequest(key=b"k"))
+    node.kill()
+    await kv.put("k", "new")
+    node.start("--disk-reserve-bytes", str(1 << 50))
+    async with grpc.aio.insecure_channel(node.address) as channel, asyncio.timeout(60):
+        await channel.channel_ready()
+        request = pb.RangeRequest(key=b"k", serializable=True)
+        while [one.value for one in (await EtcdStub(channel).Range(request)).kvs] != [b"new"]:
+            await asyncio.sleep(0.1)  # the node has not reached its leader yet

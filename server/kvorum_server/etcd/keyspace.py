@@ -14,7 +14,7 @@ from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.etcd.errors import EMPTY_KEY, EtcdError, kvorum_failure
 from kvorum_server.gateway.hold import Hold
 from kvorum_server.gateway.statuses import NO_LEADER
-from kvorum_server.gateway.subscription import has_current_replica
+from kvorum_server.gateway.subscription import has_leader_contact
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.status import Status
@@ -47,6 +47,8 @@ class Keyspace:
         self.cluster_id = int.from_bytes(bootstrap.cluster_id[:8], "big")
         self._term = 1
         self._revision = 1
+        self.compacted_revision = 0
+        """The highest compaction that this node has acknowledged."""
 
     # --- Keys ---
 
@@ -138,7 +140,17 @@ class Keyspace:
     @property
     def has_leader(self) -> bool:
         """Whether this node's replica is in contact with its leader."""
-        return has_current_replica(self._manager, self.group)
+        return has_leader_contact(self._manager, self.group)
+
+    @property
+    def may_be_rolled_back(self) -> bool:
+        """Whether this node follows a leader but has not caught up since it started. Its replica
+        may then lack revisions that the node reported before.
+        """
+        replica = self._manager.replicas.get(self.group)
+        if replica is None or replica.is_leader:
+            return False
+        return not replica.consensus.fresh_at and self.has_leader
 
     def observe(self, term: int, revision: int) -> None:
         """Record a term and a revision from another node's response."""

@@ -173,7 +173,9 @@ class KvService:
         """
         command = batch_of(compact=wire.Compact(revision=request.revision))
         result = (await context.command(command)).compact
-        revisions = {context.keyspace.group: request.revision}
+        keyspace = context.keyspace
+        keyspace.compacted_revision = max(keyspace.compacted_revision, request.revision)
+        revisions = {keyspace.group: request.revision}
         if request.physical and (error := await self._reclaims.delete_history(revisions)):
             raise EtcdError(kvorum_failure(Status.UNAVAILABLE, error))
         return etcd.CompactionResponse(header=context.header(result.revision))

@@ -12,7 +12,7 @@ from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.selection import Selection, has_filters
 from kvorum_server.etcd.spans import Span
 from kvorum_server.etcd.writes import MissingRead
-from kvorum_server.gateway.statuses import FUTURE_REVISION
+from kvorum_server.gateway.statuses import COMPACTED, FUTURE_REVISION
 from kvorum_server.transport.status import Status
 
 MEDIUM_READS_MAX = 8
@@ -251,8 +251,8 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
     """Run the first `query` of `request`. A serializable result is never older than a revision that
     this node has reported.
     """
-    if request.serializable:
-        keyspace = context.keyspace
+    keyspace = context.keyspace
+    if request.serializable and not keyspace.may_be_rolled_back:
         reported, local = keyspace.revision, keyspace.local_revision
         # With a leader, a linearizable read decides, because a follower applies entries late.
         if local == reported < request.revision and not keyspace.has_leader:
@@ -261,6 +261,8 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
         if local in (0, reported) and request.revision <= reported:
             query.consistency = wire.Query.STALE
             result = await context.query(query)
+            if 0 < request.revision < keyspace.compacted_revision:
+                raise EtcdError(COMPACTED)
             if (result.get.revision or result.range.revision) >= reported:
                 return result
         query.consistency = wire.Query.LINEARIZABLE

@@ -31,6 +31,14 @@ PROGRESS_RETRY_SECONDS: Final = 0.01
 
 
 def has_current_replica(manager: ReplicaManager, group: int) -> bool:
+    """Return whether this node has a replica of `group` that keeps up with its leader."""
+    if not has_leader_contact(manager, group):
+        return False
+    replica, lag_ms_max = manager.replicas[group], manager.config.watch_silence_ms_max // 2
+    return replica.is_leader or replica.consensus.is_following(lag_ms_max)
+
+
+def has_leader_contact(manager: ReplicaManager, group: int) -> bool:
     """Return whether this node has a replica of `group` that is in contact with its leader."""
     replica = manager.replicas.get(group)
     if replica is None:
@@ -370,7 +378,7 @@ class Subscription:
         """Switch this watch from other nodes to this node's own replicas where possible.
 
         `is_current` takes a partition's group id. It returns whether this node has a replica of
-        that partition that is in contact with its leader.
+        that partition that keeps up with its leader.
         """
         # Switch even if the relay seems to work, because the other node may have lost its replica
         # of the partition. Attaching again tries the local replicas first.

@@ -105,7 +105,7 @@ class WatchCall:
         """Send watch events to the client until the call is cancelled. While there are no events,
         send a progress notification about every `progress_seconds`.
 
-        `is_current` returns whether this node has a replica of a given partition that is in contact
+        `is_current` returns whether this node has a replica of a given partition that keeps up
         with its leader.
 
         Raise a KvorumError if the watch fails, for example Compacted if its events are no longer

@@ -329,10 +329,14 @@ class WatchManager:
         that nothing has changed.
         """
         silence_ms = self._config.watch_silence_ms_max
-        elapsed = now - self._fresh_at.setdefault(group, now)
+        replica = self._replicas[group]
+        if group not in self._fresh_at:
+            # Without a leader, other replicas may be no better, so watches get a full period.
+            consensus = replica.consensus
+            self._fresh_at[group] = (consensus.has_leader_contact and consensus.fresh_at) or now
+        elapsed = now - self._fresh_at[group]
         if elapsed <= silence_ms // 2:
             return False
-        replica = self._replicas[group]
         replica.at(now)
         if replica.is_leader or replica.consensus.is_following(silence_ms // 2):
             self._fresh_at[group] = now

@@ -15,6 +15,7 @@ from kvorum_server.events import (
     Received,
     WatchesRequested,
 )
+from kvorum_server.gateway.subscription import has_current_replica, has_leader_contact
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watch import EFFORT_BYTES
 from kvorum_server.replica.outbox import WATCH_EVENTS_PER_COMMAND, Outbox
@@ -310,6 +311,25 @@ def test_isolated_replica_ends_its_watches() -> None:
     cluster.cut_off = {follower.identity}
     follower.tick(2 * ticks)
     assert follower.ended[1, 1].code == wire.TOO_STALE
+
+
+def test_follower_behind_on_full_disk_serves_no_watch_until_it_catches_up() -> None:
+    cluster = Trio(make=WatchedMachine)
+    leader, follower, _ = cluster.machines
+    cluster.elect(leader)
+    cluster.tick(20)
+    assert has_current_replica(follower.manager, GROUP)
+    follower.free_bytes = 0
+    cluster.tick(40)
+    leader.propose(put(b"k"))
+    cluster.tick(2 * CONFIG.watch_silence_ms_max // CONFIG.tick_ms)
+    assert has_leader_contact(follower.manager, GROUP)
+    assert not has_current_replica(follower.manager, GROUP)
+    follower.watch(1, b"k")
+    assert follower.ended[1, 1].code == wire.TOO_STALE
+    follower.free_bytes = leader.free_bytes
+    cluster.tick(2 * CONFIG.watch_silence_ms_max // CONFIG.tick_ms)
+    assert has_current_replica(follower.manager, GROUP)
 
 
 # --- Cost ---
