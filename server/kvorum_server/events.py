@@ -140,6 +140,15 @@ class WatchesRequested:
 
 
 @dataclass(frozen=True, slots=True)
+class Abandoned:
+    """The client no longer needs the results of the queries `ids`, so their scans can stop."""
+
+    connection: int
+    group: GroupId
+    ids: frozenset[int]
+
+
+@dataclass(frozen=True, slots=True)
 class Disconnected:
     """A client stream closed, so its pending replies can be dropped."""
 
@@ -256,6 +265,7 @@ Event = (
     | Proposed
     | Queried
     | WatchesRequested
+    | Abandoned
     | Disconnected
     | BackpressureOn
     | BackpressureOff

@@ -28,7 +28,7 @@ from kvorum_server.clients.client_streams import (
     check_size,
 )
 from kvorum_server.clients.load_shedding import FairShareLimiter
-from kvorum_server.events import Proposed, Queried, Reply
+from kvorum_server.events import Abandoned, Proposed, Queried, Reply
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -285,6 +285,10 @@ class RequestStreams:
         if is_admitted:
             self._post(queried)
         return is_admitted
+
+    def abandon(self, abandoned: Abandoned) -> None:
+        """Stop the scans of queries that were passed to :meth:`query`."""
+        self._post(abandoned)
 
     def _admit(self, number: int, count: int, size_bytes: int) -> bool:
         if self._has_many_replies or self._is_flooded():

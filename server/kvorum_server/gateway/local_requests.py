@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvorum import KvorumError, UnknownOutcome
+from kvorum import DeadlineExceeded, KvorumError, UnknownOutcome
 from kvorum._core.call import CommandCall, QueryCall, Request, too_large
 from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
 from kvorum._errors import from_wire
@@ -17,7 +17,7 @@ from kvorum_proto.command_pb2 import BUSY, PERMISSION_DENIED, UNCERTAIN, Error, 
 from kvorum_proto.wire.txns import TXN_QUERY_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.request_streams import RequestStreams
-from kvorum_server.events import Proposed, Queried, Reply
+from kvorum_server.events import Abandoned, Proposed, Queried, Reply
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.remote_caller import RemoteCaller
 
@@ -192,15 +192,34 @@ class LocalRequests:
         self._flush()  # a request must not be sent after it has been given up
         now = self._loop.time()
         overdue = [key for key, call in self.pending.items() if self._is_overdue(call, now)]
+        self._stop_scans(overdue, now)
         self._reject(overdue, Error(code=UNCERTAIN))
         self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep) if self.pending else None
 
     def _is_overdue(self, call: Request, now: float) -> bool:
-        since: float = call.sent_at
-        if call.arm == "range":
-            since = max(since, self._scanning_at.get(call.route.group, 0.0))
+        if call.arm == "range" and call.promise.done():
+            return True
+        if self._is_scanning(call, now):  # another node would have to start over
+            return bool(now >= call.deadline)
         # The library needs the request before the deadline, to report the timeout on time.
-        return bool(now > min(since + WAIT_SECONDS_MAX, call.deadline - SWEEP_SECONDS))
+        return bool(now > min(call.sent_at + WAIT_SECONDS_MAX, call.deadline - SWEEP_SECONDS))
+
+    def _is_scanning(self, call: Request, now: float) -> bool:
+        since = self._scanning_at.get(call.route.group)
+        return call.arm == "range" and since is not None and now <= since + WAIT_SECONDS_MAX
+
+    def _stop_scans(self, overdue: list[int], now: float) -> None:
+        by_group: dict[int, list[int]] = {}
+        for request_id in overdue:
+            call = self.pending.get(request_id)
+            if call is None or call.arm != "range":
+                continue
+            by_group.setdefault(call.route.group, []).append(request_id)
+            if self._is_scanning(call, now):
+                reason = f"the range was not read within {call.timeout:.3g} s; use a longer timeout"
+                self._caller.dispatcher.pending.fail(call, DeadlineExceeded(reason))
+        for group, ids in by_group.items():
+            self._requests.abandon(Abandoned(self._stream, group, frozenset(ids)))
 
     def _reject(self, ids: list[int], error: Error) -> None:
         for request_id in ids:

@@ -58,6 +58,7 @@ from kvorum_server.kv.operations import (
 from kvorum_server.kv.prefetch import Prefetcher
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.renewal_forecast import RenewalForecast
 from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.session import EXPIRED, SessionTable
@@ -286,6 +287,10 @@ class KvMachine:
         self.effort += self._versions.extend_entry(self._sweep.step)
         self._leases.finish_entry()
         self._sweep.store()
+
+    def forecast(self) -> RenewalForecast:
+        """Return a forecast for the entries that follow the last applied one."""
+        return RenewalForecast(self._leases)
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
         """Run the client commands `submissions` of the log entry `entry`, and return their encoded

@@ -12,6 +12,7 @@ from kvorum_server.auth.auditor import Auditor
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import Randomness
 from kvorum_server.events import (
+    Abandoned,
     Appended,
     BackpressureOff,
     BackpressureOn,
@@ -413,6 +414,9 @@ class ReplicaManager:
                 event.read.is_complete = True
                 if event.read.group in self.replicas:
                     self._activate(self.replicas[event.read.group])
+            case Abandoned():
+                if event.group in self.replicas:
+                    self._activate(self.replicas[event.group]).requests.abandon(event, outbox)
             case TransferRequested():
                 self._transfer(event.group, event.target)
             case CleanupRequested():

@@ -90,6 +90,8 @@ class Batch:
         """The type of each command, such as ``"put"``."""
         self.clients: list[tuple[int, list[int]]] = []
         """(connection, request ids) of the senders, in the order of the commands."""
+        self.replied: set[int] = set()
+        """The position of the first command of each sender that has got an early reply."""
         self.encoded: list[bytes] = []
         self.size = self.weight = 0
         self.arrived_at = self.taken_at = 0.0

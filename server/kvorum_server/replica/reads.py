@@ -179,6 +179,16 @@ class RoundRobin(Generic[Item]):
         self._paused.pop(connection, None)
         return [item for _, item in queue]
 
+    def remove(self, connection: int, ids: frozenset[int]) -> list[tuple[int, Item]]:
+        """Remove and return the items of `connection` with the request ids `ids`."""
+        queue = self._ready.pop(connection, None) or self._paused.get(connection) or deque()
+        items = list(queue)
+        queue.clear()
+        for request, item in items:
+            if request not in ids:
+                self.put(connection, request, item)
+        return [one for one in items if one[0] in ids]
+
     def empty(self) -> Iterator[tuple[int, int, Item]]:
         """Remove and yield all queued items, including those of paused connections. Afterwards, no
         connection is paused.
@@ -509,6 +519,18 @@ class ReadQueue:
         """
         self._points.resume(connection)
         self._ranges.resume(connection)
+
+    def cancel(self, connection: int, ids: frozenset[int]) -> list[int]:
+        """Drop the running and queued range queries among `ids`, and return their ids."""
+        removed = self._ranges.remove(connection, ids)
+        for _, read in removed:
+            if read.scan is not None:
+                read.scan.close()
+                self._close(connection)
+        if not self._ranges.is_ready:
+            self._ranges_ahead.clear()
+        self.waiting -= len(removed)
+        return [request for request, _ in removed]
 
     def forget(self, connection: int) -> None:
         """Drop the queries of a disconnected client and close its scans."""

@@ -14,12 +14,15 @@ replica then does the following:
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import Final
 
 from kvorum_proto.command_pb2 import Submission
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRejection, Ready
+from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.renewal_forecast import RenewalForecast
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.replica.requests import Requests
@@ -127,6 +130,7 @@ class Replica(ReplicaBase):
         self._committed: deque[Entry] = deque()
         self._next_commands: Sequence[Submission] | None = None
         """The commands of the first committed entry, once they are parsed."""
+        self._forecast: RenewalForecast | None = None
         self._prefetch: RunningPrefetch | None = None
         self._backlog_is_due = False
         self._turns_waited = 0
@@ -330,6 +334,19 @@ class Replica(ReplicaBase):
             self._next_commands = self._prefetch = None
             budget.commands -= max(1, commands + self.machine.effort - effort)
         self._backlog_is_due = self.has_backlog
+        if self.machine.unfinished and self.is_leader:
+            self._confirm_renewals(outbox)
+
+    def _confirm_renewals(self, outbox: Outbox) -> None:
+        """Respond to the committed lease renewals that wait behind a sweep."""
+        machine = self.machine
+        assert isinstance(machine, KvMachine)
+        forecast = self._forecast = self._forecast or machine.forecast()
+        for entry in islice(self._committed, forecast.entries, None):
+            if entry.level > FEATURE_LEVEL or entry.index in self._skipped:
+                return
+            commands = self.requests.commands_of(entry) if entry.kind is EntryKind.COMMANDS else ()
+            self.requests.reply_early(entry, forecast.add_entry(entry.stamp, commands), outbox)
 
     def _prefetch_next(self, outbox: Outbox) -> bool:
         """Continue reading the rows of the next entry or step. Return whether it may run."""
@@ -348,12 +365,13 @@ class Replica(ReplicaBase):
 
     def _forget_committed(self) -> None:
         self._committed.clear()
-        self._next_commands = self._prefetch = None
+        self._next_commands = self._prefetch = self._forecast = None
 
     def _apply_entry(self, entry: Entry, outbox: Outbox) -> int:
         assert entry.index == self.applied[0] + 1, "entries must be applied in order"
         if entry.level > FEATURE_LEVEL:
             raise UnknownLevel(self.group, entry)
+        self._forecast = None
         batch = self.requests.take(entry)
         if batch is None:
             results = self.machine.apply(self._unless_skipped(entry, outbox), self._next_commands)

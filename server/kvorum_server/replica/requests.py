@@ -28,7 +28,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
-from kvorum_server.events import Proposed, Queried
+from kvorum_server.events import Abandoned, Proposed, Queried
 from kvorum_server.kv.admission import check_query_lengths
 from kvorum_server.kv.timeline import time_prefix
 from kvorum_server.replica.base import ReplicaBase
@@ -317,6 +317,12 @@ class Requests:
             f"this replica may be over {staleness_ms_max} ms behind its leader; try another node",
         )
 
+    def abandon(self, event: Abandoned, outbox: Outbox) -> None:
+        """Stop the range queries of `event`. Their replies release the client's share."""
+        ids = self.reads.cancel(event.connection, event.ids)
+        result = error_result(UNAVAILABLE, "the query was cancelled")
+        self._replica.reply(event.connection, ids, [result] * len(ids), outbox)
+
     def forget(self, connection: int) -> None:
         """Drop the queries of a disconnected client."""
         self.reads.forget(connection)
@@ -455,6 +461,19 @@ class Requests:
         self._pending_commands -= len(pending.batch.submissions)
         return pending.batch
 
+    def reply_early(self, entry: Entry, results: list[bytes], outbox: Outbox) -> None:
+        """Reply to each sender in the unapplied `entry` whose `results` are all non-empty."""
+        pending = self._pending.get(entry.index)
+        if pending is None:
+            return
+        batch, position = pending.batch, 0
+        for connection, ids in batch.clients:
+            own_results = results[position : position + len(ids)]
+            if ids and all(own_results) and position not in batch.replied:
+                batch.replied.add(position)
+                self._reply(connection, ids, own_results, outbox)
+            position += len(ids)
+
     def reply_to_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
         """Send `results`, one for each command in `batch`, to the clients that sent these
         commands.
@@ -477,7 +496,8 @@ class Requests:
                 )
                 if outbox.auditor.is_on:
                     outbox.auditor.answered(connection, replica.group, submissions, own_results)
-            self._reply(connection, ids, own_results, outbox)
+            if position not in batch.replied:
+                self._reply(connection, ids, own_results, outbox)
             position = end
         assert position == len(results), "each command must have one result"
 

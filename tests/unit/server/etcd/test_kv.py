@@ -14,6 +14,7 @@ from kvorum_server.etcd.writes import count_operations
 from kvorum_server.gateway import local_requests, statuses
 from kvorum_server.kv.machine import KvMachine
 from tests.kit.access import ANONYMOUS_CALLER
+from tests.kit.cluster import eventually
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.local_etcd_api import failure, serving
 
@@ -420,3 +421,22 @@ async def test_previous_values_wait_for_a_long_sweep(tmp_path, monkeypatch, sees
             assert served.node.gateway.backend(ANONYMOUS_CALLER).client().local.pending
         resume()
         assert [one.key for one in (await deleting).prev_kvs] == names
+
+
+async def test_scans_of_cancelled_calls_stop(tmp_path):
+    async with serving(tmp_path, scan_slice_rows=1) as served:
+        await served.kv.put_many({f"k{number}": "" for number in range(2000)})
+        reads = served.node.core.manager.replicas[1].requests.reads
+        request = pb.RangeRequest(key=b"k", range_end=b"l", count_only=True)
+        local = served.node.gateway.backend(ANONYMOUS_CALLER).client().local
+        call = served.etcd.Range(request)
+        while not reads._open:
+            await asyncio.sleep(0)
+        reads.pause(local._stream)  # the scan can now end only by cancellation
+        call.cancel()
+
+        async def has_stopped():
+            return not reads.waiting
+
+        await eventually(has_stopped, "the scan stops")
+        assert (reads._open, local.pending, served.node.core.sessions.in_flight) == ({}, {}, 0)

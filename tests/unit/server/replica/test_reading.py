@@ -6,7 +6,14 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import Query
-from kvorum_server.events import BackpressureOff, BackpressureOn, Disconnected, Queried, Ticked
+from kvorum_server.events import (
+    Abandoned,
+    BackpressureOff,
+    BackpressureOn,
+    Disconnected,
+    Queried,
+    Ticked,
+)
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import SLICES_PER_TURN
 from kvorum_server.replica.reads import SCANS_OPEN_MAX, PendingRead, ReadQueue
@@ -189,6 +196,21 @@ def test_open_scans_per_connection_are_limited() -> None:
     assert 1 < most <= SCANS_OPEN_MAX
     assert not readers._open
     assert readers.waiting == 0
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_abandoned_scans_stop_and_others_finish(is_paused):
+    machine = filled(20)
+    *abandoned, kept = machine.ask(*map(count_all, range(SCANS_OPEN_MAX * 2)))
+    machine.turn(*[BackpressureOn(CLIENT)] * is_paused)
+    machine.turn(Abandoned(CLIENT, GROUP, frozenset(abandoned)), BackpressureOff(CLIENT))
+    assert {machine.error(one).code for one in abandoned} == {wire.UNAVAILABLE}
+    machine.tick()
+    while machine.turn().again:
+        pass
+    assert machine.answers[kept].range.count == 20
+    reads = machine.replica.requests.reads
+    assert (reads.waiting, reads._open) == (0, {})
 
 
 def test_queries_of_paused_client_are_not_run() -> None:

@@ -1,0 +1,61 @@
+"""Predicts the results of committed lease renewals that wait behind a sweep.
+
+A sweep can outlast a TTL, and clients give up a lease whose renewal gets no response. The leader
+therefore responds early if no preceding entry can change the result.
+"""
+
+from collections.abc import Sequence
+
+from kvorum_proto.command_pb2 import Operation, Result, Submission
+from kvorum_server.kv.lease import LeaseTable
+
+
+class RenewalForecast:
+    """Follows the unapplied entries in order. It is valid until the next entry is applied."""
+
+    def __init__(self, leases: LeaseTable) -> None:
+        self.entries = 0
+        self._leases = leases
+        self._deadlines: dict[int, int] = {}
+        self._may_end: set[int] = set()
+
+    def add_entry(self, stamp: int, commands: Sequence[Submission]) -> list[bytes]:
+        """Return the encoded result of each command, or b"" if it is not certain."""
+        self.entries += 1
+        return [self._predict(stamp, command) for command in commands]
+
+    def _predict(self, stamp: int, command: Submission) -> bytes:
+        self._note_revocations(command)
+        for identity in command.lease_expire.leases:
+            lease = self._leases.find(identity)
+            if lease is not None and self._deadlines.get(identity, lease.deadline) <= stamp:
+                self._may_end.add(identity)
+        # A command with a session or a request id may be a duplicate, which renews nothing.
+        if command.session or command.HasField("request"):
+            return b""
+        ttls_ms = [
+            self._renew(identity, stamp, command.principal)
+            for identity in command.lease_keep_alive.leases
+        ]
+        if not ttls_ms or 0 in ttls_ms:
+            return b""
+        result = Result()
+        result.lease_keep_alive.ttl_ms.extend(ttls_ms)
+        return result.SerializeToString()
+
+    def _note_revocations(self, step: Submission | Operation) -> None:
+        if step.HasField("lease_revoke"):
+            self._may_end.add(step.lease_revoke.lease)
+        for operation in (*step.txn.success, *step.txn.failure):
+            self._note_revocations(operation)
+
+    def _renew(self, identity: int, stamp: int, user: int) -> int:
+        """Return the TTL of the lease if its renewal is certain to succeed, otherwise 0."""
+        lease = self._leases.find(identity)
+        # A private lease ends with its key, which any write may remove.
+        if lease is None or lease.is_ending or lease.is_private:
+            return 0
+        if identity in self._may_end or user not in (0, lease.owner):
+            return 0
+        self._deadlines[identity] = stamp + lease.ttl_ms
+        return lease.ttl_ms
