@@ -155,10 +155,11 @@ async def test_serializable_read_at_restarted_full_follower_is_current(cluster, 
         await kv.put("k", "old")
         await etcd.Range(pb.RangeRequest(key=b"k"))
     node.kill()
-    await kv.put("k", "new")
+    revision = (await kv.put("k", "new")).revision
     node.start("--disk-reserve-bytes", str(1 << 50))
     async with grpc.aio.insecure_channel(node.address) as channel, asyncio.timeout(60):
         await channel.channel_ready()
         request = pb.RangeRequest(key=b"k", serializable=True)
-        while [one.value for one in (await EtcdStub(channel).Range(request)).kvs] != [b"new"]:
+        while (read := await EtcdStub(channel).Range(request)).header.revision < revision:
             await asyncio.sleep(0.1)  # the node has not reached its leader yet
+    assert [one.value for one in read.kvs] == [b"new"]
