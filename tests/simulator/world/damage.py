@@ -8,7 +8,7 @@ Bits are therefore flipped only before that offset. They may hit entries, votes,
 claims and segment prefixes. The unused zeros at the end of a segment are skipped, because a flip
 there may go undetected.
 
-After a flip, the next start must raise WalDamage, unless the segment has been removed by then (see
+After a flip, the next start must raise WalDamage, unless the segment has left the log by then (see
 ``SimulatedDisk.damaged``).
 """
 

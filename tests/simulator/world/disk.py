@@ -240,9 +240,9 @@ class SimulatedDisk:
                 buffer[offset] ^= 1 << bit
 
     @property
-    def damaged(self) -> bool:
-        """Whether a file with a flipped bit still exists."""
-        return any(node.flipped for node in self._names.values())
+    def damaged(self) -> list[str]:
+        """The names of the existing files with a flipped bit."""
+        return [name for name, node in self._names.items() if node.flipped]
 
     def durable(self) -> dict[str, bytes]:
         """Return the durable contents of each file."""

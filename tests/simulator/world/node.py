@@ -130,7 +130,8 @@ class Node:
         self._clock_rate = 1.0 + self._generator.uniform(-drift, drift)
         self.process = self._generator.getrandbits(63)
         self.disk.interrupt = self._disk_step
-        is_damaged = self.disk.damaged
+        # A retained segment is deleted without being read.
+        is_damaged = any(not name.startswith("retained-") for name in self.disk.damaged)
         try:
             wal, recovered = WriteAheadLog.open(
                 self.disk,
@@ -140,6 +141,7 @@ class Node:
         except NoSpaceLeft:
             raise DiskTooFull(self.name, self.disk.free_bytes()) from None
         require(not is_damaged, f"{self.name} started with a corrupt log and did not detect it")
+        require(not self.disk.damaged, f"{self.name} kept a corrupt retained segment")
         self.manager = self._make_host(recovered)
         config = replace(
             self.config,
@@ -251,7 +253,7 @@ class Node:
     def is_corrupt(self) -> bool:
         """Whether durable data is corrupt or lost, even if that is not detected yet."""
         return (
-            self.disk.damaged
+            bool(self.disk.damaged)
             or self.engine.is_corrupt
             or self.state_is_lost
             or self._state_is_corrupt
