@@ -4,7 +4,7 @@
     python -m bench client         the Python client, relative to etcd with aetcd
     python -m bench transactions   transactions on 1, 2 and 4 partitions, relative to puts
     python -m bench options        TLS, the gRPC transport, partitions, Multi-Paxos, write quorums
-    python -m bench revisions      puts and gets, relative to another revision (--baseline DIR)
+    python -m bench revisions      client rows, relative to another revision (--baseline DIR)
     python -m bench storage        disk use, bytes written and CPU time of loads and catch-ups
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
 
