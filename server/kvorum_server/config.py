@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, REPLICAS_DEFAULT_HELP
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.net.certificate_names import parse_san_patterns
-from kvorum_server.types import FEATURE_LEVEL
 
 KIB = 1024
 MIB = 1024 * KIB

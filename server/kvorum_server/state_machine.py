@@ -16,9 +16,10 @@ from typing import Protocol
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.command_pb2 import CommandBatch, Error, Query, Result, Submission
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
-from kvorum_server.types import FEATURE_LEVEL, DiskRead, Entry, GroupId
+from kvorum_server.types import DiskRead, Entry, GroupId
 
 HASH_FORMAT = 2
 """Version of the state hash (see ``state_hash.py``). Increment it if the rows or method change.

@@ -25,9 +25,6 @@ NodeId = int
 
 CATALOG_GROUP: GroupId = 0
 
-FEATURE_LEVEL = 6
-"""The highest feature level that this release supports (see ``docs/operate/upgrades.md``)."""
-
 
 class EntryKind(enum.IntEnum):
     """The type of an entry's payload. The values are stored and transmitted: never renumber."""

@@ -15,7 +15,7 @@ from kvorum import AsyncClient, Unauthenticated
 from kvorum._core.results import PUT
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
-from kvorum_server.gateway.origin import ORIGIN_LEVEL
+from kvorum_proto.levels import ORIGIN_LEVEL
 from tests.integration.released import raise_level
 from tests.kit.cluster import eventually, run_program, running_cluster
 from tests.kit.fork_server import KVORUM

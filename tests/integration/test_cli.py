@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.main import run
-from kvorum_server.types import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.kit.cluster import Cluster, free_ports
 from tests.kit.shell import Shell
 

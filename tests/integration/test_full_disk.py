@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Compacted
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import KIB, MIB
-from kvorum_server.types import FEATURE_LEVEL
 from tests.chaos.disks import Disk
 from tests.chaos.permission import need_mounts
 from tests.chaos.topology import NAME_PREFIX

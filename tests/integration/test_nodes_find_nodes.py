@@ -6,11 +6,12 @@ import signal
 from collections.abc import Sequence
 from pathlib import Path
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, ZoneView
 from kvorum_server.multigroup.membership import REPORT_TICKS
-from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
+from kvorum_server.types import CATALOG_GROUP
 from tests.kit.cluster import (
     Cluster,
     Location,

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvorum import PermissionDenied
-from kvorum_server.types import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.released import RELEASES, Release, raise_level, wait_for_level
 from tests.integration.write_released_data import ARCHIVES, cluster_for, contents
 from tests.kit.cluster import Cluster, run_program

@@ -20,8 +20,8 @@ import pytest
 import kvorum
 from kvorum import AsyncClient, GroupStatus, Item, Transport, Unavailable
 from kvorum_cli.exits import Exit
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.storage.rows import ROWS_FORMAT
-from kvorum_server.types import FEATURE_LEVEL
 from tests.integration import upgrade_load
 from tests.integration.history import History, working
 from tests.integration.released import RELEASES, Release, raise_level, wait_for_level

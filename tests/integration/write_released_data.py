@@ -15,7 +15,7 @@ import tempfile
 from pathlib import Path
 
 from kvorum import AsyncClient, Transaction
-from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
+from kvorum_proto.levels import USERS_LEVEL
 from tests.integration.released import RELEASES, Release, installed, raise_level
 from tests.kit.cluster import Cluster, python_path
 from tests.kit.guarded import PASSWORD, GuardedCluster

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from kvorum import TLS, AsyncClient
+from kvorum_proto.levels import USERS_LEVEL
 from kvorum_proto.net.tls import Tls, TlsFiles
-from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.types import CATALOG_GROUP
 from tests.kit.certificates import Authority
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster

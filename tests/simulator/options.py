@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, TypeVar
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import GIB, KIB, Config
 from kvorum_server.node.limits import LargestMessages
-from kvorum_server.types import FEATURE_LEVEL
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
 
 Choice = TypeVar("Choice")

@@ -19,8 +19,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field, replace
 
 from kvorum_proto.command_pb2 import RaiseLevel, Submission
-from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
-from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
+from kvorum_proto.levels import REQUEST_IDS_LEVEL, USERS_LEVEL
 from kvorum_server.node import limits
 from tests.simulator.checks.balance import check_replicas, describe_imbalance
 from tests.simulator.checks.checkers import Violation, require

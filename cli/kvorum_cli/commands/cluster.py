@@ -379,7 +379,7 @@ def cluster(context: click.Context) -> None:
     cls=Command,
     examples="""
     kvorum cluster level
-    kvorum cluster level 6
+    kvorum cluster level 7
     """,
 )
 @click.argument("level", type=Number(1), required=False)

@@ -37,13 +37,10 @@ from kvorum_cli.views.table import (
     member_views,
     print_renderables,
 )
+from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
 
 T = TypeVar("T")
 
-EXPECTED_FIRST_LEVEL = 2
-"""The feature level from which ``member remove NAME`` only cancels a pending
-``member replace NAME``. Below it, the old member would be removed too.
-"""
 
 POLL_SECONDS = 0.2
 STATUS_SECONDS_MAX = 2.0

@@ -7,6 +7,7 @@ This module does no I/O. See `problems.py` for problems that already affect the 
 from collections.abc import Iterator
 
 from kvorum._types import ClusterStatus, NodeStatus, Problem
+from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 
 CATALOG_GROUP = 0
@@ -24,10 +25,6 @@ Slow fsyncs can cause leader changes.
 """
 CLOCK_SKEW_SECONDS_MAX = 5.0
 BACKUP_DAYS_MAX = 7
-SHARED_BACKUPS_LEVEL = 5
-"""The cluster feature level (see ``kvorum cluster level``) from which every node knows when the
-last backup was made. At lower levels, only the node that served the backup knows this.
-"""
 DAY_SECONDS = 86_400
 
 
@@ -208,11 +205,11 @@ def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
                 saved[one.group] = max(saved.get(one.group, 0.0), one.backup_at)
     if not saved or now - (oldest := min(saved.values())) <= BACKUP_DAYS_MAX * DAY_SECONDS:
         return
-    if cluster.unreachable and max(node.level for node in cluster.nodes) < SHARED_BACKUPS_LEVEL:
+    if cluster.unreachable and max(node.level for node in cluster.nodes) < BACKUP_TIMES_LEVEL:
         yield Problem(
             "note",
             "the age of the last backup is unknown, because an unreachable node may have served it",
-            f"upgrade all nodes and run 'kvorum cluster level {SHARED_BACKUPS_LEVEL}', so that "
+            f"upgrade all nodes and run 'kvorum cluster level {BACKUP_TIMES_LEVEL}', so that "
             "every node knows the time of each backup",
         )
         return

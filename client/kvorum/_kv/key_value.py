@@ -62,7 +62,8 @@ from kvorum._types import (
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.wire.txns import TXN_QUERY_LEVEL, is_read_only
+from kvorum_proto.levels import TXN_QUERY_LEVEL
+from kvorum_proto.wire.txns import is_read_only
 
 _OPEN_RANGE_WARNING = (
     "delete_range(KEY) deletes every key from KEY on; pass prefix= for the keys below it, or "

@@ -11,8 +11,9 @@ from kvorum._io.caller import Caller
 from kvorum._operations import as_key, as_whole, range_of
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
+from kvorum_proto.levels import TIMELINE_LEVEL
 from kvorum_proto.times import from_microseconds, parse_time, to_microseconds
-from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX, TIMELINE_LEVEL
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 Revisions = dict[int, int]
 """A revision for each group."""

@@ -16,7 +16,8 @@ from kvorum._core.results import VALIDATED
 from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum_proto.command_pb2 import Query, TransactionPart
-from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, TICKET_BYTES
+from kvorum_proto.levels import RESERVATION_LEVEL
+from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, TICKET_BYTES
 
 HOLD_SECONDS_MIN = 0.5
 HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000

@@ -12,7 +12,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._transactions.reservation import Reservation, hold_seconds_for
 from kvorum_proto.command_pb2 import TransactionPart
-from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
+from kvorum_proto.levels import RESERVATION_LEVEL
 
 RANDOM_RETRIES = 2
 """The number of times that a conflicting transaction is retried after a simple random delay.

@@ -30,8 +30,5 @@ def rule_of(error: Error) -> str:
     return next((rule for phrase, rule in _RULE_BY_PHRASE.items() if phrase in error.message), "")
 
 
-TIMELINE_LEVEL = 6
-"""The feature level from which revisions have a wall-clock time and an author."""
-
 CLOCK_SKEW_US_MAX = 5_000_000
 """The difference between two clocks, in microseconds, from which one of them counts as wrong."""

@@ -6,13 +6,6 @@ identifies a transaction in the queue of requests that wait for locked keys.
 
 from kvorum_proto.command_pb2 import TransactionId
 
-RESERVATION_LEVEL = 5
-"""The first feature level (the cluster's data format version) that supports key reservations.
-
-A transaction that keeps failing because of conflicts can reserve its keys, so that later requests
-must wait for it.
-"""
-
 RESERVATION_MS_MAX = 10_000
 """The maximum duration of a reservation, in milliseconds. A reservation is a temporary claim on
 keys that makes other requests wait, so that a transaction that keeps conflicting can commit.

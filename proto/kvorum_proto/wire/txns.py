@@ -2,9 +2,6 @@
 
 from kvorum_proto.command_pb2 import Txn
 
-TXN_QUERY_LEVEL = 6
-"""The feature level from which every node accepts a read-only txn as a query."""
-
 
 def is_read_only(txn: Txn) -> bool:
     """Return whether both branches of `txn`, at any depth, have only ranges."""

@@ -22,23 +22,12 @@ from kvorum_proto.command_pb2 import (
     Submission,
     User,
 )
+from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL, USERS_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
 
 M = TypeVar("M", User, Role, AuthState)
 
-FIRST_LEVEL = 4
-"""The first feature level that supports users."""
-REVOCATION_FIRST_LEVEL = 5
-"""The first feature level at which certificates can be revoked."""
-KEY_ROTATION_LEVEL = 5
-"""The first feature level at which the key that signs tokens can be rotated."""
-TOKEN_RENEWAL_LEVEL = 6
-"""The first feature level at which tokens can be renewed."""
-MONOTONIC_VERSIONS_LEVEL = 5
-"""The feature level from which a password change always increases the version that tokens contain.
-Below it, a restored cluster could reuse a version.
-"""
 
 CAPABILITIES = ("members", "backup", "users", "status")
 
@@ -126,7 +115,7 @@ class AccountTable:
 
     # --- Commands ---
 
-    def change(self, submission: Submission, index: int, *, level: int = FIRST_LEVEL) -> None:
+    def change(self, submission: Submission, index: int, *, level: int = USERS_LEVEL) -> None:
         """Apply a command that changes users, roles or auth settings. `index` is the index of the
         Raft log entry that contains the command.
         """

@@ -4,12 +4,6 @@ administrators.
 
 from typing import Final, Literal
 
-LIMITS_LEVEL: Final = 5
-"""The first feature level with per-user session and lease limits.
-
-From this level on, removing a user also deletes the user's sessions and leases.
-"""
-
 ADMIN_RESERVE: Final = 64
 """The number of extra connections that a node accepts from administrators once it is full.
 

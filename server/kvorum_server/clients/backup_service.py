@@ -25,11 +25,11 @@ from google.protobuf.message import DecodeError
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP, Error
+from kvorum_proto.levels import BACKUP_TIMES_LEVEL, LEASE_OWNERS_LEVEL
 from kvorum_proto.wire.backup_file import checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
-from kvorum_server.kv.group_view import LEASE_OWNERS_LEVEL, GroupView, Slice, slices
-from kvorum_server.placement.catalog import BACKUP_TIMES_LEVEL
+from kvorum_server.kv.group_view import GroupView, Slice, slices
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.context import ServicerContext

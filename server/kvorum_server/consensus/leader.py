@@ -7,6 +7,7 @@ reach it. Section numbers refer to the Raft paper.
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_server.consensus.health import ReplicaHealth
 from kvorum_server.consensus.log import entry_bytes
 from kvorum_server.consensus.progress import Progress, ProgressState
@@ -47,9 +48,6 @@ IDLE_HEARTBEATS_MIN = 5
 many normal heartbeat intervals.
 """
 
-NO_OP_LEVEL = 1
-"""The feature level of a new leader's no-op: the lowest, so that every release can apply it."""
-
 
 class Leader:
     """Replicates and commits entries and confirms reads, for one term."""
@@ -76,7 +74,7 @@ class Leader:
         """The clock with which this leader timestamps new log entries, in milliseconds.
         ``ConsensusCore.at`` advances it.
         """
-        no_op = self._append(EntryKind.NO_OP, self.log_time, NO_OP_LEVEL, b"")
+        no_op = self._append(EntryKind.NO_OP, self.log_time, INITIAL_LEVEL, b"")
         self.first_index = no_op.index
         self._began_at = core.ticks
 

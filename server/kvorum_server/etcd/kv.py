@@ -5,6 +5,7 @@ import contextlib
 from kvorum import Compacted, KvorumError, LimitExceeded, RangeTooLarge, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.levels import SWEEP_LEVEL
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context, EtcdMethod, batch_of, unary
@@ -20,7 +21,6 @@ from kvorum_server.etcd.writes import (
     operations_of,
     without_previous,
 )
-from kvorum_server.kv.sweep import SWEEP_LEVEL
 from kvorum_server.transport.status import Status
 
 

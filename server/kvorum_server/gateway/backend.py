@@ -19,7 +19,7 @@ from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.wire.txns import TXN_QUERY_LEVEL
+from kvorum_proto.levels import TXN_QUERY_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.client_streams import ClientStreams
 from kvorum_server.clients.request_streams import RequestStreams

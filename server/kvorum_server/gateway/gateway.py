@@ -18,6 +18,7 @@ from typing import Protocol
 from kvorum import AsyncClient, ClientClosed, KvorumError
 from kvorum._io.channel import Dialled
 from kvorum_proto.command_pb2 import Error, ErrorCode
+from kvorum_proto.levels import ORIGIN_LEVEL
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.auth.tokens import Identity
@@ -26,7 +27,7 @@ from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.open_streams import OpenStreams
-from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
+from kvorum_server.gateway.origin import format_origin, on_behalf_of
 from kvorum_server.gateway.requests import REQUEST_MARGIN_BYTES, WRITE_METHODS
 from kvorum_server.gateway.statuses import grpc_failure_of
 from kvorum_server.gateway.store import (

@@ -14,7 +14,7 @@ from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
 from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
 from kvorum_proto.command_pb2 import BUSY, PERMISSION_DENIED, UNCERTAIN, Error, Query, Result
-from kvorum_proto.wire.txns import TXN_QUERY_LEVEL
+from kvorum_proto.levels import TXN_QUERY_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.events import Abandoned, Proposed, Queried, Reply

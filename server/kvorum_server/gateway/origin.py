@@ -8,14 +8,8 @@ that serves the request writes that address to its audit log.
 import contextlib
 from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import Final
 
 from kvorum_server.transport.remote_caller import RemoteCaller
-
-ORIGIN_LEVEL: Final = 5
-"""The first feature level (cluster-wide format version) at which a forwarded request may include
-its *origin*: the address of the client that first sent it.
-"""
 
 ORIGIN: ContextVar[str] = ContextVar("origin", default="")
 

@@ -13,6 +13,7 @@ from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
 from kvorum._operations import range_of
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
+from kvorum_proto.levels import REQUEST_IDS_LEVEL
 from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.config import Config
 from kvorum_server.gateway.backend import Backend
@@ -28,7 +29,6 @@ from kvorum_server.gateway.requests import (
 from kvorum_server.gateway.statuses import LevelTooLow
 from kvorum_server.gateway.subscription import EventEncoder, has_current_replica
 from kvorum_server.gateway.watch_call import GrpcOutput, WatchCall, encode_changes
-from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.http2.task_call import TaskCall
 

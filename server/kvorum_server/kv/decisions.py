@@ -20,6 +20,7 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionOutcome,
 )
+from kvorum_proto.levels import SKIP_UNSETTLED_LEVEL
 from kvorum_server.kv.rows import DECIDED_KEY, DECIDED_ROW, PARTICIPANT
 from kvorum_server.kv.scan import Budget
 from kvorum_server.state_machine import DeferredRequest
@@ -32,8 +33,6 @@ FORGET_STEP_MS = 1000
 
 The delay lets one command delete many outcomes.
 """
-
-SKIP_UNSETTLED_LEVEL = 5
 
 
 class Decision(NamedTuple):

@@ -12,9 +12,9 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from kvorum_proto.backup_pb2 import BackupGroup
+from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, encode_lease
 from kvorum_server.kv.large_values import (
-    LARGE_VALUES_LEVEL,
     LARGE_VERSION_BYTES,
     REFERENCE_CHUNK,
     SUMMARY_BYTES,
@@ -26,7 +26,6 @@ from kvorum_server.kv.mvcc import FIRST_REVISION
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
 from kvorum_server.storage.engine import EngineSnapshot
 from kvorum_server.storage.rows import (
-    FORMAT_3_LEVEL,
     PREFIX_BYTES,
     SWEEP,
     MetaRow,
@@ -45,8 +44,6 @@ REVISION_BUMP_DEFAULT = 1_000_000_000
 Writes made after a backup are lost in a restore. The large increase avoids reusing their revisions.
 """
 
-LEASE_OWNERS_LEVEL = 5
-"""The first feature level at which a backup stores the owners of leases."""
 
 COUNTER_MAX = 1 << 52
 """The largest revision, log index, term or time that a restore accepts from a backup file.

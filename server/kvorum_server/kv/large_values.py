@@ -25,9 +25,6 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-LARGE_VALUES_LEVEL: Final = 5
-"""The first cluster-wide format version in which large values are stored apart from their keys."""
-
 LARGE_VERSION_BYTES: Final = VERSION.size + 1024
 """The size, including the header, from which a version is large. Replicas must agree on it."""
 

@@ -17,6 +17,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Submission
+from kvorum_proto.levels import DISTINCT_IDS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.owners import Owners
 from kvorum_server.kv.rejection import Rejection
@@ -41,7 +42,6 @@ HEAP_SLACK = 64
 The heap is rebuilt when it has more than ``2 * number of leases + HEAP_SLACK`` entries.
 """
 
-DISTINCT_IDS_LEVEL = 5
 
 TIMESTAMP_INTERVAL_MS = 3000
 """How often an idle Raft group with leases appends a log entry that records the time.

@@ -37,7 +37,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, TransactionPart
-from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, ticket_of
+from kvorum_proto.levels import RESERVATION_LEVEL
+from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.footprint import (
     PLAIN_WRITES,

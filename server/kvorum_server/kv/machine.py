@@ -29,10 +29,17 @@ from kvorum_proto.command_pb2 import (
     Txn,
     UserLimits,
 )
+from kvorum_proto.levels import (
+    DELETE_STEP_LEVEL,
+    FEATURE_LEVEL,
+    REQUEST_IDS_LEVEL,
+    RESERVATION_LEVEL,
+    SWEEP_LEVEL,
+    USER_LIMITS_LEVEL,
+    USERS_LEVEL,
+)
 from kvorum_proto.wire.tokens import TokenRange
-from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, TICKET_BYTES
-from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
-from kvorum_server.auth.user_limits import LIMITS_LEVEL
+from kvorum_proto.wire.transaction_ids import TICKET_BYTES
 from kvorum_server.config import Config
 from kvorum_server.kv.admission import Admission
 from kvorum_server.kv.cache import RowCache
@@ -49,20 +56,15 @@ from kvorum_server.kv.lease import (
 )
 from kvorum_server.kv.locks import LockTable, locked, yielded
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
-from kvorum_server.kv.operations import (
-    DELETE_STEP_LEVEL,
-    Operations,
-    check_revision,
-    compacted,
-)
+from kvorum_server.kv.operations import Operations, check_revision, compacted
 from kvorum_server.kv.prefetch import Prefetcher
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.renewal_forecast import RenewalForecast
-from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
+from kvorum_server.kv.request_ids import RequestIds
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.session import EXPIRED, SessionTable
-from kvorum_server.kv.sweep import DELETE_STEP_BYTES, SWEEP_LEVEL, Sweep, sweep_keys_max
+from kvorum_server.kv.sweep import DELETE_STEP_BYTES, Sweep, sweep_keys_max
 from kvorum_server.kv.transaction import Transactions
 from kvorum_server.kv.txn import TxnExecution
 from kvorum_server.state_machine import (
@@ -76,7 +78,7 @@ from kvorum_server.state_machine import (
 from kvorum_server.storage.engine import ROW_BYTES
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import MetaRow, rows_format
-from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId
+from kvorum_server.types import Entry, EntryKind, GroupId
 
 NO_COMMAND = Rejection(
     ErrorCode.MALFORMED,
@@ -309,7 +311,7 @@ class KvMachine:
         supports_users = entry.level >= USERS_LEVEL
         if self._transactions.queue:
             self._transactions.queue.prune(entry.stamp)
-        has_limits = entry.level >= LIMITS_LEVEL
+        has_limits = entry.level >= USER_LIMITS_LEVEL
         results = []
         for position, submission in enumerate(submissions):
             if supports_users and submission.principal != leases.user:
@@ -321,7 +323,7 @@ class KvMachine:
             if arm in self._session_handlers:
                 result = self._session_handlers[arm](getattr(submission, arm), position)
             elif not submission.session:
-                if entry.level >= FIRST_LEVEL and submission.HasField("request"):
+                if entry.level >= REQUEST_IDS_LEVEL and submission.HasField("request"):
                     result = self._execute_once(arm, submission)
                 else:
                     result = self._execute(arm, submission)

@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range
+from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
 from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.counts import Counts
 from kvorum_server.kv.history import current_rows
 from kvorum_server.kv.large_values import (
-    LARGE_VALUES_LEVEL,
     LARGE_VERSION_BYTES,
     REFERENCE_BYTES,
     REFERENCE_CHUNK,
@@ -48,7 +48,6 @@ from kvorum_server.kv.timeline import Timeline
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
-    FORMAT_3_LEVEL,
     PREFIX_BYTES,
     DamagedRows,
     Table,

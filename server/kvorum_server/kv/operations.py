@@ -41,10 +41,6 @@ from kvorum_server.storage.rows import (
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
 
-DELETE_STEP_LEVEL = 5
-"""The first feature level (cluster-wide format version) at which a large range deletion stops after
-``DELETE_STEP_BYTES`` bytes, and the client must request the rest.
-"""
 
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 

@@ -12,14 +12,9 @@ upgrading all nodes. See ``legacy_message`` in :class:`Rejection`.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
+from kvorum_proto.levels import REWORDED_LEVEL, RULES_LEVEL
 from kvorum_proto.wire.rules import DUPLICATE_KEY
 from kvorum_proto.wire.tokens import TokenRange
-
-REWORDED_LEVEL = 5
-"""The first feature level (cluster-wide format version) at which rejected commands use the current
-wording of their error messages. Lower levels use the wording of kvorum 0.2.
-"""
-RULES_LEVEL = 6
 
 
 class Rejection(Exception):

@@ -19,9 +19,6 @@ from kvorum_server.kv.rows import REQUEST_BYTES, REQUEST_PERIOD, encoded_owner
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
-FIRST_LEVEL = 3
-"""The first feature level at which groups store request ids."""
-
 ID_BYTES_MAX = 64
 DIGEST_BYTES = 16
 

@@ -32,8 +32,6 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-SWEEP_LEVEL: Final = 6
-
 STEPS_MAX: Final = 100
 KEYS_MAX: Final = 100_000
 BYTES_PER_KEY: Final = 128

@@ -30,6 +30,7 @@ from kvorum_proto.command_pb2 import (
     Result,
     Submission,
 )
+from kvorum_proto.levels import FORGOTTEN_OUTCOME_LEVEL
 from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.lock_queue import LockQueue
@@ -197,7 +198,7 @@ class Phases:
                 return Submission(confirm=Confirm(transaction=identity, participant=group))
             if result.error.code == TRANSACTION_ABORTED:
                 return Submission(drop=Drop(transaction=identity, dropped_by=group))
-            is_unknown = result.error.code == INVALID_REQUEST and level >= 2
+            is_unknown = result.error.code == INVALID_REQUEST and level >= FORGOTTEN_OUTCOME_LEVEL
             if is_unknown and identity.number in self._phases:
                 # `group` has deleted its record, after either a commit or an abort. (It can abort
                 # and notify the others before they prepare, so they may not know.) A group that

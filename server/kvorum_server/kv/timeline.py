@@ -11,7 +11,7 @@ import struct
 from typing import Final
 
 from kvorum_proto.command_pb2 import Author, EventTrailer, Submission
-from kvorum_proto.wire.rules import TIMELINE_LEVEL
+from kvorum_proto.levels import TIMELINE_LEVEL
 from kvorum_server.kv.rows import EVENT_KEY, TRAILER_LENGTH, events_end
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import Table, table_prefix

@@ -41,7 +41,8 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     TransactionsResult,
 )
-from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, ticket_of
+from kvorum_proto.levels import FORGOTTEN_OUTCOME_LEVEL, RESERVATION_LEVEL
+from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.decisions import Decisions
 from kvorum_server.kv.intents import Intents
@@ -175,7 +176,11 @@ class Transactions:
                 "cannot prepare the transaction twice: it is already prepared in this group",
                 legacy_message="the transaction is prepared here already",
             )
-        if self.level >= 2 and identity.primary == self._group and self.stamp > identity.not_after:
+        if (
+            self.level >= FORGOTTEN_OUTCOME_LEVEL
+            and identity.primary == self._group
+            and self.stamp > identity.not_after
+        ):
             # Three-phase commit: an outcome query may already have reported an abort.
             raise Rejection(
                 ErrorCode.TRANSACTION_ABORTED,
@@ -332,7 +337,7 @@ class Transactions:
                 outcome = self._conclude(identity, committed=decide.commit)
         elif self.stamp > identity.not_after:
             outcome = self._outcome_without_record(identity)
-            if outcome == FORGOTTEN and self.level >= 2:
+            if outcome == FORGOTTEN and self.level >= FORGOTTEN_OUTCOME_LEVEL:
                 # An earlier duplicate may have committed it. Among the codes for an unknown
                 # outcome, this is the one that no client library retries.
                 raise Rejection(
@@ -397,7 +402,7 @@ class Transactions:
         is a command because its entry advances the log time, which decides timeouts.
         """
         identity = recover.transaction
-        if self.level < 2:
+        if self.level < FORGOTTEN_OUTCOME_LEVEL:
             self._check_primary(identity)
         outcome = self._decisions.outcome(identity)
         if outcome == PENDING and identity.number not in self._prepared:

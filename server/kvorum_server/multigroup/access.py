@@ -20,8 +20,9 @@ from kvorum_proto.command_pb2 import (
     User,
 )
 from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.levels import TOKEN_RENEWAL_LEVEL
 from kvorum_proto.user_claim import claimed_user
-from kvorum_server.auth.accounts import CAPABILITIES, TOKEN_RENEWAL_LEVEL, AccountTable
+from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.permission_checks import authorize_capability, authorize_watch

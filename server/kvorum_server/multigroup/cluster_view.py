@@ -11,8 +11,8 @@ decision that all nodes must agree on has to go through a Raft log.
 
 from collections.abc import Mapping
 
+from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.placement.roster import INITIAL_LEVEL
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, Contact, GroupId, NodeId, ReplicaId
 

@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     TokenRenewal,
 )
-from kvorum_server.auth.user_limits import LIMITS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, USER_LIMITS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import keeps_serving
 from kvorum_server.events import JoinRequested
@@ -37,7 +37,6 @@ from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import (
     CATALOG_GROUP,
-    FEATURE_LEVEL,
     AppendRequest,
     Configuration,
     Entry,
@@ -145,7 +144,7 @@ class MembershipManager:
                 renewals, self.token_renewals = RenewTokens(renewals=self.token_renewals), []
                 self.call(Submission(renew_tokens=renewals), outbox)
             catalog = self._directory.catalog
-            if catalog is not None and catalog.level >= LIMITS_LEVEL:
+            if catalog is not None and catalog.level >= USER_LIMITS_LEVEL:
                 release_removed_users(catalog.accounts, self._replicas.by_group.values())
         replicas = [
             replica

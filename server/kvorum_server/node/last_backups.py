@@ -8,7 +8,8 @@ import json
 from pathlib import Path
 
 from kvorum_proto.command_pb2 import RecordBackup
-from kvorum_server.placement.catalog import BACKUP_TIMES_LEVEL, CatalogMachine
+from kvorum_proto.levels import BACKUP_TIMES_LEVEL
+from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.types import GroupId
 
 BACKUPS_FILE = "backups.json"

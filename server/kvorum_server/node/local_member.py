@@ -9,6 +9,7 @@ Information about the cluster comes from three sources, in order of precedence:
 
 from collections.abc import Callable, Iterable, Mapping
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, PeerHello
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster, is_wildcard, parse_addresses
@@ -28,7 +29,7 @@ from kvorum_server.placement.bootstrap import (
     make_bootstrap,
 )
 from kvorum_server.storage.wal import Position, WriteAheadLog
-from kvorum_server.types import FEATURE_LEVEL, Contact, NodeId
+from kvorum_server.types import Contact, NodeId
 
 
 class LocalMember:

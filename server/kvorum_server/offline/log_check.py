@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.offline.report import Findings
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import LOG_DIRECTORY
@@ -28,7 +29,7 @@ from kvorum_server.storage.errors import WalDamage
 from kvorum_server.storage.record import EntriesAppended, Record
 from kvorum_server.storage.recovery import FoundLog, LogReader, RecoveredReplica
 from kvorum_server.storage.segment import PREFIX_BYTES, SegmentFile
-from kvorum_server.types import FEATURE_LEVEL, Configuration, Entry, EntryKind, GroupId
+from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 
 
 @dataclass(slots=True)

@@ -25,6 +25,7 @@ from kvorum_proto.command_pb2 import (
     TransactionInfo,
     TransactionsQuery,
 )
+from kvorum_proto.levels import FEATURE_LEVEL, INITIAL_LEVEL
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
@@ -36,7 +37,6 @@ from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import state_of, verify
 from kvorum_server.placement.bootstrap import with_cluster_settings
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.placement.roster import INITIAL_LEVEL
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
@@ -51,7 +51,6 @@ from kvorum_server.storage.record import (
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.types import (
     CATALOG_GROUP,
-    FEATURE_LEVEL,
     Configuration,
     Entry,
     EntryKind,

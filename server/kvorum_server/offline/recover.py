@@ -18,13 +18,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.offline import ToolError, ToolOptions, path_of
 from kvorum_server.offline.new_cluster import force_new_cluster
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import state_of
 from kvorum_server.storage.record import EntrySkipped, entry_checksum
 from kvorum_server.storage.rows import MetaRow
-from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId
+from kvorum_server.types import Entry, EntryKind, GroupId
 
 CLUSTER_ID_BYTES = 16
 

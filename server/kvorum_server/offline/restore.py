@@ -19,6 +19,7 @@ from pathlib import Path
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP, default_replicas
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.durability import full_sync
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.user_files import STANDARD_STREAM, seekable
 from kvorum_proto.wire.backup_file import (
@@ -46,12 +47,7 @@ from kvorum_server.storage.record import (
     SnapshotInstalled,
 )
 from kvorum_server.storage.wal import WriteAheadLog
-from kvorum_server.types import (
-    FEATURE_LEVEL,
-    GroupId,
-    HardState,
-    SnapshotMeta,
-)
+from kvorum_server.types import GroupId, HardState, SnapshotMeta
 
 REVISION_BUMP_MAX = 1 << 48
 PARTITIONS_MAX = 1 << 16

@@ -16,6 +16,7 @@ from typing import Any
 
 from kvorum_proto.agreement import VOTERS_MAX, default_replicas, write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
+from kvorum_proto.levels import REPLICAS_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
 from kvorum_server.placement.ring import RingNode, place
@@ -24,8 +25,6 @@ from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
 CATALOG_VOTERS_MAX = 5
 """The catalog's voters, unless the partitions have seven replicas (see ``catalog_voters``)."""
 
-REPLICAS_LEVEL = 6
-"""The lowest feature level at which the number of replicas can change."""
 
 CLUSTER_SETTINGS = (
     "lease_keys_max",

@@ -33,19 +33,24 @@ from kvorum_proto.command_pb2 import (
     TokenRenewal,
     User,
 )
+from kvorum_proto.levels import (
+    BACKUP_TIMES_LEVEL,
+    BOOTSTRAP_LEVEL,
+    EXPECTED_FIRST_LEVEL,
+    FEATURE_LEVEL,
+    INITIAL_LEVEL,
+    KEY_ROTATION_LEVEL,
+    REPLICAS_LEVEL,
+    REVOCATION_LEVEL,
+    TOKEN_RENEWAL_LEVEL,
+    USERS_LEVEL,
+)
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_FIRST_LEVEL
-from kvorum_server.auth.accounts import (
-    KEY_ROTATION_LEVEL,
-    RENEWED_TOKENS_MAX,
-    REVOCATION_FIRST_LEVEL,
-    TOKEN_RENEWAL_LEVEL,
-    AccountTable,
-)
+from kvorum_server.auth.accounts import RENEWED_TOKENS_MAX, AccountTable
 from kvorum_server.config import Config
-from kvorum_server.placement.bootstrap import REPLICAS_LEVEL, catalog_voters
-from kvorum_server.placement.roster import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, Roster
+from kvorum_server.placement.bootstrap import catalog_voters
+from kvorum_server.placement.roster import Roster
 from kvorum_server.state_machine import (
     CATALOG_COMMANDS,
     HASH_FORMAT,
@@ -57,7 +62,7 @@ from kvorum_server.state_machine import (
 )
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import MetaRow, Table, rows_format, table_end, table_prefix
-from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId, NodeId
+from kvorum_server.types import Entry, EntryKind, GroupId, NodeId
 
 _IDENTITY = struct.Struct(">Q")
 _GROUP = struct.Struct(">I")
@@ -72,11 +77,6 @@ persisted log time.
 TOKEN_SWEEP_MS = 60_000
 """The interval at which the renewals of expired tokens are deleted."""
 
-BOOTSTRAP_FIRST_LEVEL = 5
-"""The lowest feature level that a bootstrap record can set. A log entry sets a lower one."""
-
-BACKUP_TIMES_LEVEL = 5
-"""The lowest feature level at which the catalog stores the times of backups."""
 
 _COMMANDS_WITH_ADDRESS = ("set_member", "add_member", "replace_member", "join_member")
 """The types of the commands that must include a node's name and address."""
@@ -215,19 +215,19 @@ class CatalogMachine:
                 f"has {self._level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {KEY_ROTATION_LEVEL}'"
             )
-        if submission.HasField("revoke_certificate") and self._level < REVOCATION_FIRST_LEVEL:
+        if submission.HasField("revoke_certificate") and self._level < REVOCATION_LEVEL:
             return _invalid(
-                f"revoking certificates requires feature level {REVOCATION_FIRST_LEVEL}, but this "
+                f"revoking certificates requires feature level {REVOCATION_LEVEL}, but this "
                 f"cluster has {self._level}; upgrade all nodes, then run "
-                f"'kvorum cluster level {REVOCATION_FIRST_LEVEL}'"
+                f"'kvorum cluster level {REVOCATION_LEVEL}'"
             )
         if submission.HasField("revoke_certificate") and not submission.revoke_certificate.undo:
             return self._check_not_in_use(submission.revoke_certificate.serial)
-        if self._level < USERS_FIRST_LEVEL:
+        if self._level < USERS_LEVEL:
             return _invalid(
-                f"users need feature level {USERS_FIRST_LEVEL}, but this cluster has "
+                f"users need feature level {USERS_LEVEL}, but this cluster has "
                 f"{self._level}; upgrade all nodes, then run 'kvorum cluster level "
-                f"{USERS_FIRST_LEVEL}'"
+                f"{USERS_LEVEL}'"
             )
         if submission.HasField("set_auth") and submission.set_auth.enabled:
             reason = None if self.accounts.enabled else self._auth_obstacle()
@@ -366,9 +366,9 @@ class CatalogMachine:
             self._overlay.delete(self._key(Table.TOKEN, claims))
 
     def _change_users(self, submission: Submission, index: int) -> Error | None:
-        if self._level < USERS_FIRST_LEVEL:
+        if self._level < USERS_LEVEL:
             return _invalid(
-                f"users need feature level {USERS_FIRST_LEVEL}; raise the level with 'kvorum "
+                f"users need feature level {USERS_LEVEL}; raise the level with 'kvorum "
                 "cluster level'"
             )
         before = copy(self.accounts)
@@ -694,12 +694,12 @@ def _first_level(bootstrap: Bootstrap) -> int:
     """Return the feature level (the version of the replicated formats) at which the cluster created
     from `bootstrap` starts, before any log entry has raised it.
     """
-    if bootstrap.level >= BOOTSTRAP_FIRST_LEVEL:
+    if bootstrap.level >= BOOTSTRAP_LEVEL:
         return bootstrap.level
     # At a lower level, some nodes may run an older release, which ignores `bootstrap.level`. All
     # nodes must build the same rows from this record, so they raise the level through the log
     # instead (see `multigroup/membership.py`).
-    return USERS_FIRST_LEVEL if bootstrap.HasField("users") else INITIAL_LEVEL
+    return USERS_LEVEL if bootstrap.HasField("users") else INITIAL_LEVEL
 
 
 def _invalid(message: str) -> Error:

@@ -22,22 +22,11 @@ from kvorum_proto.command_pb2 import (
     ReplaceMember,
     Seat,
 )
+from kvorum_proto.levels import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, REPLICAS_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.placement.bootstrap import (
-    CATALOG_VOTERS_MAX,
-    REPLICAS_LEVEL,
-    initial_configurations,
-)
+from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, initial_configurations
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
-
-INITIAL_LEVEL = 1
-"""The lowest feature level (version of the cluster's data formats). Every release supports it."""
-
-EXPECTED_FIRST_LEVEL = 2
-"""The feature level from which ``kvorum member remove NAME`` only cancels a pending
-``member replace NAME``. Below it, the existing member is removed too.
-"""
 
 MEMBERS_MAX = 64
 

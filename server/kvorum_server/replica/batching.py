@@ -29,15 +29,17 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
-from kvorum_proto.wire.rules import TIMELINE_LEVEL
-from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
-from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
+from kvorum_proto.levels import (
+    REQUEST_IDS_LEVEL,
+    RESERVATION_LEVEL,
+    TIMELINE_LEVEL,
+    USER_LIMITS_LEVEL,
+    USERS_LEVEL,
+)
 from kvorum_server.auth.authorizer import Authorizer
-from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.admission import check_command_lengths
 from kvorum_server.kv.locks import locked
-from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.rows import is_single_key
 
@@ -311,7 +313,7 @@ def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, 
             authorizer.set_author(submission)
             has_changed = True
         has_changed |= authorizer.drop_session(submission)
-        if level >= LIMITS_LEVEL:
+        if level >= USER_LIMITS_LEVEL:
             has_changed |= authorizer.set_limits(submission)
     return has_changed
 

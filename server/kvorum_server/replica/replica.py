@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Final
 
 from kvorum_proto.command_pb2 import Submission
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRejection, Ready
@@ -39,7 +40,6 @@ from kvorum_server.storage.record import (
 )
 from kvorum_server.types import (
     CATALOG_GROUP,
-    FEATURE_LEVEL,
     AppendRequest,
     AppendResponse,
     Configuration,

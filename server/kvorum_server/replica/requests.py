@@ -25,6 +25,7 @@ from kvorum_proto.command_pb2 import (
     Result,
     Submission,
 )
+from kvorum_proto.levels import FOLLOWER_READS_LEVEL
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
@@ -51,8 +52,6 @@ REBUILDING: Final = error_result(
     TOO_STALE, "this replica has lost its state and is waiting for a snapshot; try another node"
 )
 
-FOLLOWER_READS_LEVEL: Final = 6
-"""The feature level from which every leader responds to a ``ReadIndexRequest``."""
 
 FAST_COMMIT_MS: Final = 5
 FAST_COMMIT_AGE_MS: Final = 1000

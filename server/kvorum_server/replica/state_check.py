@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import HashState, Submission
+from kvorum_proto.levels import FORMAT_3_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import has_majority
 from kvorum_server.replica.base import ReplicaBase
@@ -21,7 +22,6 @@ from kvorum_server.replica.requests import Requests
 from kvorum_server.replica.state_hash import StateHasher
 from kvorum_server.state_machine import HASH_FORMAT
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.rows import FORMAT_3_LEVEL
 from kvorum_server.types import (
     Configuration,
     Entry,

@@ -17,19 +17,12 @@ import struct
 from dataclasses import dataclass
 from typing import Final, Self
 
+from kvorum_proto.levels import FORMAT_3_LEVEL, FORMAT_4_LEVEL, LARGE_VALUES_LEVEL
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
-ROWS_FORMAT: Final = 3
+ROWS_FORMAT: Final = 4
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
-
-FORMAT_2_LEVEL: Final = 5
-"""The lowest feature level (cluster-wide compatibility version) at which a replica's stored data is
-marked as format version 2. Releases that know only version 1 reject such data.
-"""
-
-FORMAT_3_LEVEL: Final = 6
-"""The first feature level at which large values are stored once (see ``kv/large_values.py``)."""
 
 SWEEP: Final = b"sweep"
 """The key suffix of the row that lists the rest of a large delete (see ``kv/sweep.py``)."""
@@ -94,14 +87,16 @@ def rows_format(level: int) -> int:
     """Return the row format of the feature `level`. It is stored, so that an older release rejects
     rows that it would misread.
 
-    >>> rows_format(4), rows_format(5), rows_format(6)
-    (1, 2, 3)
+    >>> rows_format(4), rows_format(5), rows_format(6), rows_format(7)
+    (1, 2, 3, 4)
     """
     # An older release also rejects log entries of a newer feature level, but that check misses
     # entries that are already applied or that arrive as part of a snapshot.
+    if level >= FORMAT_4_LEVEL:
+        return 4
     if level >= FORMAT_3_LEVEL:
         return 3
-    return 2 if level >= FORMAT_2_LEVEL else 1
+    return 2 if level >= LARGE_VALUES_LEVEL else 1
 
 
 def table_prefix(space: int, table: Table) -> bytes:

@@ -12,7 +12,7 @@ from kvorum_proto.command_pb2 import (
     SessionOpen,
     Submission,
 )
-from kvorum_server.types import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.simulator.checks.operations import (
     Compact,
     DeleteRange,

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import assert_never
 
 from kvorum_proto import command_pb2
-from kvorum_server.kv.sweep import SWEEP_LEVEL
+from kvorum_proto.levels import SWEEP_LEVEL
 from tests.simulator.checks.leases import (
     CHOSEN_MAX,
     PRIVATE,

@@ -14,7 +14,7 @@ without leases.
 import random
 from dataclasses import dataclass, field
 
-from kvorum_server.types import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from tests.simulator.checks.leases import CHOSEN_MAX, Grant, KeepAlive, Revoke
 from tests.simulator.checks.operations import (
     INT64_MAX,

@@ -9,7 +9,7 @@ from dataclasses import replace
 from kvorum._client import AsyncClient
 from kvorum._core.results import Decoder
 from kvorum_proto.command_pb2 import CommandBatch
-from kvorum_server.kv.request_ids import FIRST_LEVEL
+from kvorum_proto.levels import REQUEST_IDS_LEVEL
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.translation import request_of
 from tests.simulator.clients.process import Process
@@ -25,7 +25,7 @@ class Repeating:
     """A scenario that resends increments with the same request ID; each must be applied once."""
 
     def __init__(self, run: ScenarioRun) -> None:
-        run.load = replace(run.load, level=FIRST_LEVEL)
+        run.load = replace(run.load, level=REQUEST_IDS_LEVEL)
         self._generator = run.generator
         self._responses: list[tuple[int, int] | None] = []
         """The response to each request, or None if none has been received."""

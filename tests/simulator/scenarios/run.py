@@ -22,9 +22,9 @@ from typing import Any, Protocol
 
 from kvorum._client import AsyncClient
 from kvorum._errors import InvalidRequest
+from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_server.config import KIB, Config
 from kvorum_server.node.limits import LargestMessages
-from kvorum_server.placement.roster import INITIAL_LEVEL
 from tests.simulator.clients.process import Process
 from tests.simulator.faults.schedule import FaultSchedule
 from tests.simulator.options import Draw, Options, draw_options, with_moves, with_partitions

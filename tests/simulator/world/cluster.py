@@ -14,6 +14,7 @@ from hashlib import blake2b
 
 from kvorum_proto import peer_pb2
 from kvorum_proto.command_pb2 import UNCERTAIN, Result
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.consensus.quorum import can_serve
 from kvorum_server.events import Effects
 from kvorum_server.initial_cluster import InitialCluster
@@ -22,7 +23,7 @@ from kvorum_server.placement.roster import Roster
 from kvorum_server.replica.state_hash import shared_rows
 from kvorum_server.storage.errors import DiskFailure, DiskTooFull, EngineDamage, StorageError
 from kvorum_server.storage.rows import Table, escape, table_prefix
-from kvorum_server.types import FEATURE_LEVEL, Configuration, GroupId, NodeId
+from kvorum_server.types import Configuration, GroupId, NodeId
 from tests.simulator.checks.checkers import Checkers, require
 from tests.simulator.checks.limits import check_limits
 from tests.simulator.checks.linearizability import Call

@@ -7,9 +7,10 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ServerHello, WatchCreate
+from kvorum_proto.levels import USER_LIMITS_LEVEL
 from kvorum_server.auth.accounts import AccountTable
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.auth.user_limits import ADMIN_SHARE, LIMITS_LEVEL
+from kvorum_server.auth.user_limits import ADMIN_SHARE
 from kvorum_server.clients.client_streams import ClientStreams, TooManyStreams
 from kvorum_server.events import Disconnected, Proposed, WatchesRequested
 from kvorum_server.kv.machine import KvMachine
@@ -131,7 +132,7 @@ def test_put_with_ttl_at_the_user_limit_may_replace_only_its_own_lease() -> None
     assert counts(node) == (0, 2)
 
 
-@pytest.mark.parametrize(("level", "leases"), [(LIMITS_LEVEL - 1, 2), (LIMITS_LEVEL, 1)])
+@pytest.mark.parametrize(("level", "leases"), [(USER_LIMITS_LEVEL - 1, 2), (USER_LIMITS_LEVEL, 1)])
 def test_apply_obeys_the_limit_in_the_entry_and_not_its_own_options(
     level: int, leases: int
 ) -> None:

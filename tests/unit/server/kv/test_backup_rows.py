@@ -17,6 +17,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     Txn,
 )
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, ItemsBlock, LeasesBlock
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import (
@@ -30,7 +31,6 @@ from kvorum_server.kv.group_view import (
 from kvorum_server.kv.session import POSITION_BITS
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, MetaRow
-from kvorum_server.types import FEATURE_LEVEL
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 from tests.unit.server.multigroup.manager_setup import GROUP, alone, put, trio
 

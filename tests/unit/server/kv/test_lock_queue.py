@@ -4,7 +4,8 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import COMMITTED, CONFLICT, LIMIT_EXCEEDED, LOCKED, Submission
-from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL, RESERVATION_MS_MAX, ticket_of
+from kvorum_proto.levels import RESERVATION_LEVEL
+from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.lock_queue import ENTRIES_MAX, WAIT_MS_MIN, WRITE_DELAY_MS_MAX
 from kvorum_server.replica.batching import admit

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, USERS_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.events import (
@@ -21,7 +21,7 @@ from kvorum_server.multigroup.access import STALE_MS_MAX
 from kvorum_server.placement.catalog import STAMP_MS
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
-from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
+from kvorum_server.types import CATALOG_GROUP
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,

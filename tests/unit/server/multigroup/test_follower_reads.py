@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.wire.txns import TXN_QUERY_LEVEL
+from kvorum_proto.levels import TXN_QUERY_LEVEL
 from kvorum_server.events import Proposed
 from kvorum_server.types import (
     CATALOG_GROUP,

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.events import Bootstrapped
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.offline.restore import restore
-from kvorum_server.types import FEATURE_LEVEL
 from tests.unit.server.multigroup.manager_setup import CONFIG, Machine
 from tests.unit.server.offline.test_restore import (
     bootstrap_record,

@@ -23,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     Query,
     Submission,
 )
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.events import (
     Appended,
@@ -49,7 +50,6 @@ from kvorum_server.storage.record import (
     ReplicaCreated,
 )
 from kvorum_server.types import (
-    FEATURE_LEVEL,
     AppendRequest,
     AppendResponse,
     Entry,

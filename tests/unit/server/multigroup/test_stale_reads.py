@@ -5,10 +5,11 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.events import Proposed, Queried, Stopping
 from kvorum_server.multigroup.access import STALE_MS_MAX
-from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
+from kvorum_server.types import CATALOG_GROUP
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.lost_nodes import read_lost_nodes
 from kvorum_server.config import ConfigError
 from kvorum_server.events import Proposed
@@ -16,14 +17,7 @@ from kvorum_server.offline.verify import verify
 from kvorum_server.storage.errors import DirectoryInUse
 from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.record import ReplicaCreated, StateLost
-from kvorum_server.types import (
-    CATALOG_GROUP,
-    FEATURE_LEVEL,
-    Configuration,
-    Entry,
-    EntryKind,
-    Member,
-)
+from kvorum_server.types import CATALOG_GROUP, Configuration, Entry, EntryKind, Member
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded, put
 from tests.unit.server.offline.offline_setup import (
     IDENTITY,

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_server.config import KIB, Config
 from kvorum_server.offline import TOOLS, ToolError, run
 from kvorum_server.offline.recover import EntryName, skip_entry
@@ -15,11 +16,7 @@ from kvorum_server.storage.record import (
     EntriesAppended,
     entry_checksum,
 )
-from kvorum_server.types import (
-    FEATURE_LEVEL,
-    Entry,
-    EntryKind,
-)
+from kvorum_server.types import Entry, EntryKind
 from tests.unit.server.multigroup.manager_setup import GROUP, encoded, put
 from tests.unit.server.offline.offline_setup import (
     IDENTITY,

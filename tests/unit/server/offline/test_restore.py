@@ -12,6 +12,7 @@ from random import Random
 import pytest
 
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader, BackupUsers
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.wire.backup_file import (
     BackupItem,
@@ -42,7 +43,6 @@ from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import Table
 from kvorum_server.storage.wal import WriteAheadLog
-from kvorum_server.types import FEATURE_LEVEL
 
 CLUSTER = "n1=127.0.0.1:7400,n2=127.0.0.1:7401,n3=127.0.0.1:7402"
 ITEMS = [BackupItem(b"k%02d" % n, b"v%d" % n, n + 2, n + 2, 1, 0) for n in range(10)]

@@ -1,0 +1,84 @@
+"""Feature levels, and what each one enables.
+
+Replicas of different releases must compute the same state. A new stored form, message or way to
+apply an entry therefore waits until the cluster has reached its level, and the behaviour of a
+released level never changes. See ``docs/operate/upgrades.md``.
+"""
+
+from typing import Final
+
+FEATURE_LEVEL: Final = 7
+"""The highest level that this release supports."""
+
+# Release 0.1
+
+INITIAL_LEVEL: Final = 1
+"""Every release supports this level, so a new leader's no-op has it."""
+
+# Release 0.2
+
+EXPECTED_FIRST_LEVEL: Final = 2
+"""``member remove`` cancels a pending ``member replace``, and keeps the existing member."""
+FORGOTTEN_OUTCOME_LEVEL: Final = 2
+"""A transaction whose record was deleted has an unknown outcome, and its locks are released."""
+REQUEST_IDS_LEVEL: Final = 3
+"""Groups store request ids."""
+USERS_LEVEL: Final = 4
+"""The catalog stores users and roles, and commands name their user."""
+
+# Release 0.3
+
+BACKUP_TIMES_LEVEL: Final = 5
+"""The catalog stores the times of backups, so that every node knows them."""
+BOOTSTRAP_LEVEL: Final = 5
+"""The bootstrap record sets the initial level. A log entry sets a lower one."""
+COMPLETE_GETS_LEVEL: Final = 5
+"""A txn is rejected if a get exceeds the response limits, instead of returning no item."""
+DELETE_STEP_LEVEL: Final = 5
+"""A range delete that is not atomic stops after ``DELETE_STEP_BYTES``."""
+DISTINCT_IDS_LEVEL: Final = 5
+"""Keys with a TTL in different partitions get different lease ids."""
+KEY_ROTATION_LEVEL: Final = 5
+"""The key that signs tokens can be rotated."""
+LARGE_VALUES_LEVEL: Final = 5
+"""Large values are stored apart from their keys (row format 2)."""
+LEASE_OWNERS_LEVEL: Final = 5
+"""Backups store the owners of leases."""
+MONOTONIC_VERSIONS_LEVEL: Final = 5
+"""A password's version never repeats, even in a restored cluster."""
+ORIGIN_LEVEL: Final = 5
+"""A forwarded request includes the address of its client."""
+RESERVATION_LEVEL: Final = 5
+"""A transaction that keeps conflicting can reserve its keys."""
+REVOCATION_LEVEL: Final = 5
+"""Certificates can be revoked."""
+REWORDED_LEVEL: Final = 5
+"""Stored rejections use the current messages instead of those of 0.2."""
+SKIP_UNSETTLED_LEVEL: Final = 5
+"""Old transaction records are deleted even while a participant is down."""
+USER_LIMITS_LEVEL: Final = 5
+"""Sessions and leases are limited per user, and end when their user is removed."""
+
+# Release 0.4
+
+FOLLOWER_READS_LEVEL: Final = 6
+"""Leaders respond to ``ReadIndexRequest``, so followers serve linearizable reads."""
+FORMAT_3_LEVEL: Final = 6
+"""Large values are stored once (row format 3)."""
+REPLICAS_LEVEL: Final = 6
+"""The number of replicas can change."""
+RULES_LEVEL: Final = 6
+"""Stored rejections name the violated rule."""
+SWEEP_LEVEL: Final = 6
+"""A large atomic delete is applied in steps, with one revision."""
+TIMELINE_LEVEL: Final = 6
+"""Revisions have a wall-clock time and an author."""
+TOKEN_RENEWAL_LEVEL: Final = 6
+"""Tokens can be renewed."""
+TXN_QUERY_LEVEL: Final = 6
+"""Nodes accept a read-only txn as a query."""
+
+# Release 0.5
+
+FORMAT_4_LEVEL: Final = 7
+"""Rows are marked as format 4, so that 0.4 rejects a state that it would apply differently."""
