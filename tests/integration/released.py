@@ -28,6 +28,7 @@ RELEASES = (
     Release("0.1.0", "16ccd3826d182f2061d208918a8141cf694648e6", 1),
     Release("0.2.0", "590b530f2f8cdb78d0f10a9ed1c6a6ba74f73053", 4),
     Release("0.3.0", "8615064fe1987199e6cef6a8e76e6079d5af1aa0", 5),
+    Release("0.4.0", "58dc97cddbc7753427ba169f342a911875418ffb", 6),
 )
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -197,7 +197,7 @@ async def test_cluster_with_a_lower_initial_level_rolls_back_to_the_old_release(
 async def test_old_follower_catches_up_from_retained_log_that_a_downgrade_deletes(
     tmp_path: Path,
 ) -> None:
-    old = installed(RELEASES[-1])
+    old = installed(RELEASES[2])  # the last release without a retained log
     small = ["--checkpoint-entries", "10", "--log-tail-entries", "0", "--segment-bytes", "16384"]
     cluster = Cluster(tmp_path, options=small)
     follower = cluster.nodes[2]

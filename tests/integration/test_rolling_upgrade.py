@@ -370,6 +370,7 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
         (RELEASES[1], "raft", "grpc"),
         (RELEASES[1], "paxos", "frames"),
         (RELEASES[2], "raft", "frames"),
+        (RELEASES[3], "raft", "frames"),
     ],
     ids=lambda value: getattr(value, "version", value),
     indirect=["release"],

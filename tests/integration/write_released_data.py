@@ -53,6 +53,7 @@ async def _fill(kv: AsyncClient) -> None:
     lease = await kv.grant_lease(MONTH_SECONDS)
     for number in range(4):
         await kv.put(f"leased/{number}", "held", lease=lease)
+    await kv.put("leased/large", b"9876543210" * 200, lease=lease)
     await kv.increment("counter", 42)
 
     async def write_accounts(txn: Transaction) -> None:
