@@ -149,6 +149,17 @@ class Abandoned:
 
 
 @dataclass(frozen=True, slots=True)
+class CommitReported:
+    """A replica in `term` has responded to a forwarded request with its `commit` index."""
+
+    group: GroupId
+    term: int
+    commit: int
+    is_awaited: bool
+    """Whether a read waits for these entries to be applied."""
+
+
+@dataclass(frozen=True, slots=True)
 class Disconnected:
     """A client stream closed, so its pending replies can be dropped."""
 
@@ -266,6 +277,7 @@ Event = (
     | Queried
     | WatchesRequested
     | Abandoned
+    | CommitReported
     | Disconnected
     | BackpressureOn
     | BackpressureOff
@@ -314,6 +326,7 @@ class Reply:
     term: int
     log_time: int
     revision: int
+    commit: int
 
     def __init__(
         self,
@@ -324,6 +337,7 @@ class Reply:
         term: int,
         log_time: int,
         revision: int,
+        commit: int = 0,
     ) -> None:
         self.connection = connection
         self.group = group
@@ -332,6 +346,7 @@ class Reply:
         self.term = term
         self.log_time = log_time
         self.revision = revision
+        self.commit = commit
 
 
 class Watched:

@@ -40,6 +40,25 @@ async def test_serializable_read_includes_the_writes_that_its_node_acknowledged(
             assert (await failure(etcd.Range(future)))[1] == statuses.FUTURE_REVISION.message
 
 
+async def test_serializable_read_without_quorum_includes_the_last_acknowledged_write(tmp_path):
+    # With long ticks, the leader stops before it sends the commit index separately.
+    async with (
+        running_cluster(tmp_path, options=["--tick-ms=50"]) as cluster,
+        at_follower(cluster) as (node, etcd),
+        contextlib.AsyncExitStack() as stack,
+    ):
+        await cluster.caught_up()
+        for _ in range(3):
+            revision = (await etcd.Put(pb.PutRequest(key=b"k"))).header.revision
+        for other in cluster.nodes:
+            if other is not node:
+                other.signal(signal.SIGSTOP)
+                stack.callback(other.signal, signal.SIGCONT)
+        await asyncio.sleep(1)
+        read = await etcd.Range(pb.RangeRequest(key=b"k", serializable=True), timeout=5)
+        assert read.kvs[0].mod_revision == revision
+
+
 async def test_serializable_read_finds_a_revision_that_the_leader_acknowledged(cluster, kv):
     async with at_follower(cluster) as (_, etcd):
         for _ in range(10):

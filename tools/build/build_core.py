@@ -42,7 +42,7 @@ MODULES = (
     *("kv/txn", "kv/counts"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/time_slice", "storage/wal", "kv/prefetch", "replica/read_ahead"),
-    "replica/catch_up",
+    *("replica/catch_up", "gateway/local_commits"),
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
     *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
     *("transport/http2/stepper", "transport/http2/task_call"),

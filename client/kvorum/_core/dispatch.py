@@ -314,6 +314,7 @@ class Dispatcher:
                         served[call.route] = None
                         # A node's promises resume their calls immediately, and those read this.
                         call.route.term, call.route.revision = replies.term, replies.revision
+                        call.route.commit = replies.commit
                     promise = call.promise
                     if not promise.done():
                         promise.set_result(call.decode(result))

@@ -42,6 +42,7 @@ class Route:
     __slots__ = (
         "any_replica",
         "commands",
+        "commit",
         "cursor",
         "group",
         "is_probing",
@@ -89,10 +90,8 @@ class Route:
         """The number of attempts that the client has made to find a node that serves this Raft
         group. It is reset to 0 when such a node is found.
         """
-        self.term = self.revision = 0
-        """`term` is the Raft term in the group's latest response, and `revision` is the revision in
-        that response.
-        """
+        self.term = self.revision = self.commit = 0
+        """The term, revision and commit index in the group's latest response."""
         self.log_time = 0
         self.log_time_received_at = NEVER
         self.is_spread = False

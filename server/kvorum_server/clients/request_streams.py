@@ -124,6 +124,7 @@ class RequestStream(ClientStream[Reply]):
                 term=reply.term,
                 log_time=reply.log_time,
                 revision=reply.revision,
+                commit=reply.commit,
             )
         return frame.SerializeToString()
 

@@ -280,6 +280,11 @@ class ConsensusCore:
             return True
         return any_replica and isinstance(self.state, Follower) and self.state.read(token)
 
+    def learn_commit(self, term: int, commit: int) -> None:
+        """Record the `commit` index that another replica had in `term`."""
+        if term == self.term and isinstance(self.state, Follower):
+            self.state.learn_commit(commit)
+
     def appended(self, index: int, term: int) -> None:
         """Record that a batch of log entries has been synced to disk. `index` and `term` identify
         the last entry of the batch.

@@ -38,7 +38,7 @@ state machine data. Other followers wait for one timeout.
 class Follower:
     """Accepts the leader's entries and heartbeats, and campaigns when they stop."""
 
-    __slots__ = ("_announced", "_reached_at", "_responded_at", "core")
+    __slots__ = ("_announced", "_reached_at", "_reported", "_responded_at", "core")
 
     def __init__(self, core: "ConsensusCore") -> None:
         self.core = core
@@ -49,6 +49,8 @@ class Follower:
         The follower tracks one such index at a time, to estimate how far it lags behind the leader.
         """
         self._reached_at = 0
+        self._reported = 0
+        """The highest index of :meth:`learn_commit`. Its entry may not have arrived yet."""
 
     def caught_up_at(self, applied: int) -> int:
         """Return the latest time (ms) at which the leader had committed nothing beyond `applied`,
@@ -137,6 +139,14 @@ class Follower:
             core.output.reads.append(ReadReady(token, None if is_far_behind else index))
         self._request_read_index()
 
+    def learn_commit(self, commit: int) -> None:
+        """Commit up to `commit`, the index of a replica in this term, as far as the logs match."""
+        core = self.core
+        self._reported = max(self._reported, commit)
+        index = min(self._reported, core.log.last_index)
+        if index > core.commit and self._matches_leader(index):
+            core.commit_to(index)
+
     def _matches_leader(self, index: int) -> bool:
         """Return whether the log is known to match the leader's up to `index`."""
         return self.core.log.term_of(index) == self.core.term
@@ -172,7 +182,7 @@ class Follower:
         log.merge(request.entries, core.commit)
         matched = request.previous_index + len(request.entries)
         assert log.term_of(matched) is not None, "cannot acknowledge a missing entry"
-        core.commit_to(max(core.commit, min(request.commit, matched)))
+        core.commit_to(max(core.commit, min(max(request.commit, self._reported), matched)))
         core.send_after_sync(source, AppendResponse(core.term, True, matched_index=matched))
 
     def _send_log(self, source: ReplicaId, request: LogRequest) -> None:

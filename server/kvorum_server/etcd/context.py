@@ -113,7 +113,7 @@ class Context:
         group = self.keyspace.group if group is None else group
         result = await self.backend.query(group, query, self.timeout(), LONG_TIMEOUT_SECONDS)
         if not query.any_replica:
-            self._observe_leader()
+            await self._observe_leader()
         return result
 
     async def command(
@@ -123,19 +123,23 @@ class Context:
         result = await self.backend.command(
             self.keyspace.group, batch, self.timeout(), is_idempotent, LONG_TIMEOUT_SECONDS
         )
-        self._observe_leader()
+        await self._observe_leader()
         return result
 
     async def read_txn(self, batch: wire.CommandBatch) -> wire.Result:
         """Run the read-only txn in `batch` in the partition of etcd's keys."""
         group = self.keyspace.group
-        return await self.backend.read_txn(group, batch, self.timeout(), LONG_TIMEOUT_SECONDS)
+        result = await self.backend.read_txn(group, batch, self.timeout(), LONG_TIMEOUT_SECONDS)
+        await self._observe_leader()
+        return result
 
-    def _observe_leader(self) -> None:
+    async def _observe_leader(self) -> None:
         keyspace = self.keyspace
         route = self.backend.leader_route(keyspace.group)
         if route is not None:
-            keyspace.observe(route.term, route.revision)
+            term, revision = route.term, route.revision
+            await self.backend.commits.report(keyspace.group, term, route.commit)
+            keyspace.observe(term, revision)
 
     def start_call(self, size_bytes: int, *, urgent: bool = False) -> Awaitable[None]:
         """Count a request as in flight until :meth:`end_call`, or raise Busy."""

@@ -253,7 +253,11 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
     """
     keyspace = context.keyspace
     if request.serializable and not keyspace.may_be_rolled_back:
-        reported, local = keyspace.revision, keyspace.local_revision
+        reported = keyspace.revision
+        if keyspace.local_revision < reported:
+            await context.backend.commits.apply(keyspace.group)
+        local = keyspace.local_revision
+        reported = max(reported, local)
         # With a leader, a linearizable read decides, because a follower applies entries late.
         if local == reported < request.revision and not keyspace.has_leader:
             raise EtcdError(FUTURE_REVISION)

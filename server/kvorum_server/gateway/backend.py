@@ -28,6 +28,7 @@ from kvorum_server.config import Config
 from kvorum_server.events import Event
 from kvorum_server.gateway.hold import Hold
 from kvorum_server.gateway.limits import PAGE_BYTES, Limits, PageSource
+from kvorum_server.gateway.local_commits import LocalCommits
 from kvorum_server.gateway.local_requests import STALE
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.origin import on_behalf_of
@@ -132,6 +133,7 @@ class Shared:
         self.guard = guard
         self.clients = clients
         self.limits = Limits(node.config)
+        self.commits = LocalCommits(node.manager.replicas, node.post)
         self.loop = asyncio.get_running_loop()
         self._table: RoutingTable | None = None
 
@@ -169,6 +171,7 @@ class Backend:
         self.identity = identity
         self.origin = origin
         self.limits = shared.limits
+        self.commits = shared.commits
         self.config = shared.node.config
 
     def as_user(self, identity: Identity) -> "Backend":

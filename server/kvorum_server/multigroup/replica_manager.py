@@ -19,6 +19,7 @@ from kvorum_server.events import (
     Bootstrapped,
     CheckpointRequested,
     CleanupRequested,
+    CommitReported,
     DiscardRequested,
     Disconnected,
     Effects,
@@ -406,6 +407,10 @@ class ReplicaManager:
 
     def _handle_control_event(self, event: Event, outbox: Outbox) -> None:
         match event:
+            case CommitReported():
+                if event.group in self.replicas:
+                    replica = self._activate(self.replicas[event.group])
+                    replica.learn_commit(event.term, event.commit, event.is_awaited)
             case RowsRead():
                 event.read.rows = event.rows
                 if event.read.group in self.replicas:

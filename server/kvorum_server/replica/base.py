@@ -196,7 +196,8 @@ class ReplicaBase:
         """Queue the `results` of the requests `ids` for one client connection."""
         if ids:
             term, revision = self.consensus.term, self.machine.status().revision
-            outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
+            log_time, commit = self.log_time, self.consensus.commit
+            outbox.reply(connection, self.group, ids, results, term, log_time, revision, commit)
 
     def not_leader(self) -> Result:
         """Return the error that redirects a client to the leader."""
@@ -207,7 +208,8 @@ class ReplicaBase:
     def send_keep_alive(self, connection: int, outbox: Outbox) -> None:
         """Queue a reply without results, which shows a client that its query is still running."""
         term, revision = self.consensus.term, self.machine.status().revision
-        outbox.reply(connection, self.group, [], [], term, self.log_time, revision)
+        commit = self.consensus.commit
+        outbox.reply(connection, self.group, [], [], term, self.log_time, revision, commit)
 
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
         """Return an event about this replica for the server's log output. `name` is the event's

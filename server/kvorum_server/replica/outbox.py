@@ -179,6 +179,7 @@ class Outbox:
         term: int,
         log_time: int,
         revision: int,
+        commit: int = 0,
     ) -> None:
         """Queue results for a client. Results for the same client and group share one Reply."""
         assert len(ids) == len(results)
@@ -187,10 +188,13 @@ class Outbox:
         place = (connection, group)
         reply = self.replies.get(place)
         if reply is None:
-            self.replies[place] = Reply(connection, group, ids, results, term, log_time, revision)
+            self.replies[place] = Reply(
+                connection, group, ids, results, term, log_time, revision, commit
+            )
         else:
             reply.ids.extend(ids)
             reply.results.extend(results)
+            reply.term, reply.commit = term, commit
 
     def _count_refusals(self, results: list[bytes]) -> None:
         for result in results:

@@ -205,6 +205,11 @@ class Replica(ReplicaBase):
             case _:
                 self.step_consensus(source, message, outbox)
 
+    def learn_commit(self, term: int, commit: int, is_awaited: bool) -> None:
+        """Handle a ``CommitReported`` event."""
+        self.consensus.learn_commit(term, commit)
+        self._backlog_is_due |= is_awaited
+
     # --- Membership ---
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRejection:

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import TXN_QUERY_LEVEL
-from kvorum_server.events import Proposed
+from kvorum_server.events import CommitReported, Proposed
 from kvorum_server.types import (
     CATALOG_GROUP,
     AppendRequest,
@@ -51,6 +51,27 @@ def test_follower_serves_acknowledged_write_without_a_tick(count, needs_round):
     cluster.message_filter = lambda sent: kinds.update(type(s[2].message) for s in sent) or sent
     assert answer(cluster, follower, GET).get.item.value == b"v"
     assert (HeartbeatRequest in kinds) == needs_round
+
+
+@pytest.mark.parametrize(("later_terms", "value"), [(0, b"v"), (1, None)])
+def test_reported_commit_is_applied_only_in_the_term_of_the_follower(later_terms, value):
+    cluster = cluster_at(6)
+    leader, follower = cluster.machines[0].manager.replicas[GROUP].consensus, cluster.machines[1]
+    cluster.message_filter = lambda sent: []
+    follower.turn(CommitReported(GROUP, leader.term + later_terms, leader.commit, is_awaited=True))
+    cluster.settle()
+    assert follower.value(b"k") == value
+
+
+def test_commit_reported_before_its_entry_arrives_is_remembered():
+    cluster = cluster_at(6)
+    leader, follower = cluster.machines[0].manager.replicas[GROUP].consensus, cluster.machines[1]
+    index, consensus = leader.commit + 1, follower.manager.replicas[GROUP].consensus
+    follower.turn(CommitReported(GROUP, leader.term, index, is_awaited=False))
+    assert consensus.commit == index - 1
+    cluster.machines[0].propose(put(b"next"))
+    cluster.settle()
+    assert consensus.commit == index
 
 
 def test_reads_behind_a_request_share_the_next_one():
