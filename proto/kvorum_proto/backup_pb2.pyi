@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class BackupHeader(_message.Message):
-    __slots__ = ("cluster_id", "created_ms", "partitions", "level", "protocol", "settings", "version", "users")
+    __slots__ = ("cluster_id", "created_ms", "partitions", "level", "protocol", "settings", "version", "users", "omitted")
     class SettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -23,6 +23,7 @@ class BackupHeader(_message.Message):
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     created_ms: int
     partitions: int
@@ -31,7 +32,14 @@ class BackupHeader(_message.Message):
     settings: _containers.ScalarMap[str, int]
     version: str
     users: BackupUsers
-    def __init__(self, cluster_id: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., partitions: _Optional[int] = ..., level: _Optional[int] = ..., protocol: _Optional[str] = ..., settings: _Optional[_Mapping[str, int]] = ..., version: _Optional[str] = ..., users: _Optional[_Union[BackupUsers, _Mapping]] = ...) -> None: ...
+    omitted: BackupOmissions
+    def __init__(self, cluster_id: _Optional[bytes] = ..., created_ms: _Optional[int] = ..., partitions: _Optional[int] = ..., level: _Optional[int] = ..., protocol: _Optional[str] = ..., settings: _Optional[_Mapping[str, int]] = ..., version: _Optional[str] = ..., users: _Optional[_Union[BackupUsers, _Mapping]] = ..., omitted: _Optional[_Union[BackupOmissions, _Mapping]] = ...) -> None: ...
+
+class BackupOmissions(_message.Message):
+    __slots__ = ("groups",)
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BackupUsers(_message.Message):
     __slots__ = ("enabled", "users", "roles", "last_number", "revoked_certificates")

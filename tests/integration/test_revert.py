@@ -26,7 +26,10 @@ from kvorum._transactions import revert_plan, snapshots
 from kvorum._transactions.revert import READ_KEYS_MAX
 from kvorum_cli.commands.revert import PREVIEW_KEYS_MAX
 from kvorum_cli.main import run
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.times import parse_time
+from kvorum_proto.wire.backup_file import BackupWriter, encode_item
+from kvorum_proto.wire.tokens import partition_of
 from tests.integration.released import RELEASES, raise_level
 from tests.integration.test_released_data import unpack
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, reusable_cluster, running_cluster
@@ -249,6 +252,45 @@ def test_command_restores_prefix_from_backup_of_a_release(kvorum, store, release
     expected = {key: value for key, value in saved.items() if key.startswith(b"team/")}
     assert expected
     assert {item.key: item.value for item in store.scan()} == expected
+
+
+@pytest.mark.slow
+async def test_partial_backup_is_marked_and_its_revert_keeps_other_partitions(kv, tmp_path, capsys):
+    file, options = tmp_path / "rest.kvb", ["--partitions", "3", "--replicas", "1"]
+    async with running_cluster(tmp_path, options=options) as source, source.client() as saved:
+        written = await filled(saved, b"p/", 30)
+        node = source.nodes[2]
+        lost = [one.group for one in (await saved.status(node.address)).groups if one.group]
+        node.kill()
+        with file.open("wb") as opened:
+            await saved.backup(opened, without=lost)
+    note = f"saved without partition {lost[0]}"
+    assert run(["backup", "inspect", str(file)]) == 0
+    assert f"partial ({note})" in capsys.readouterr().out
+    assert run(["backup", "restore", str(file), "--data", str(tmp_path / "new")]) == 0
+    assert note in capsys.readouterr().err
+    await kv.put_many(dict.fromkeys(written, b"newer"))
+    with pytest.warns(UserWarning, match=note):
+        await kv.revert(prefix="p/", from_backup=file)
+    kept = {key: b"newer" for key in written if partition_of(key, 3) + 1 in lost}
+    assert kept
+    assert await values(kv, "p/") == written | kept
+
+
+@pytest.mark.parametrize(("omitted", "warnings"), [(None, 1), ({}, 0)], ids=["old", "marked whole"])
+async def test_partition_empty_only_in_unmarked_backup_is_reported(kv, omitted, warnings):
+    written, file = await filled(kv, b"p/", 30), io.BytesIO()
+    first = [encode_item(key, b"", 2, 2, 1, 0) for key in written if partition_of(key, 2) == 0]
+    writer = BackupWriter(file.write)
+    writer.begin(BackupHeader(partitions=2, omitted=omitted))
+    writer.group(BackupGroup(group=1))
+    writer.items(len(first), b"".join(first))
+    writer.group(BackupGroup(group=2))
+    writer.finish()
+    plan = await kv.revert(prefix="p/", from_backup=file, dry_run=True)
+    assert plan.deleted == 30 - len(first)
+    expected = f"partition 2 is empty in the backup, so the revert deletes {plan.deleted} "
+    assert [one.startswith(expected) for one in plan.warnings] == [True] * warnings
 
 
 def test_command_previews_asks_and_reports_conflicts(kvorum, store, monkeypatch):

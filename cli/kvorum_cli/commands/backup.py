@@ -51,6 +51,7 @@ from kvorum_proto.wire.backup_file import (
     BackupContents,
     BackupError,
     BackupReader,
+    omission_note,
     verify_backup,
 )
 
@@ -201,6 +202,7 @@ def _json_contents(file: Path, contents: BackupContents) -> dict[str, object]:
         "protocol": header.protocol,
         "level": header.level,
         "partitions": header.partitions,
+        "omitted_groups": list(header.omitted.groups) if header.HasField("omitted") else None,
         "settings": dict(sorted(header.settings.items())),
         "groups": [
             {
@@ -223,7 +225,9 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     created = datetime.fromtimestamp(header.created_ms / 1000, UTC)
     partitions = "1 partition" if header.partitions == 1 else f"{header.partitions} partitions"
     name = input_name(file)
-    yield f"{name}: whole and undamaged, {human_size(contents.size_bytes)}, format {FORMAT}"
+    note = omission_note(header)
+    extent = f"partial ({note})" if note else "whole"
+    yield f"{name}: {extent} and undamaged, {human_size(contents.size_bytes)}, format {FORMAT}"
     yield f"saved     {created:%Y-%m-%d %H:%M:%S} UTC from kvorum {header.version}"
     yield f"cluster   {header.cluster_id.hex()}, {header.protocol}, {partitions}"
     yield f"checksum  {contents.checksum.hex()}"

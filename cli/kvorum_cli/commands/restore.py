@@ -144,7 +144,9 @@ def restore_here(
         raise
     names = tuple(node.name for node in manifest.nodes)
     # A revision from the clock is higher in every later restore, so no fencing token is reused.
-    warnings = () if starts_at_clock else restored.warnings
+    warnings = tuple(
+        one for one in restored.warnings if not (starts_at_clock and "--revision-min" in one)
+    )
     return replace(restored, names=names, items=restored.file_items, warnings=warnings)
 
 

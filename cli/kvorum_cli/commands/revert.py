@@ -78,6 +78,8 @@ def revert(
         write = (lambda line: write_stderr(f"{line}\n")) if as_json else write_line
         _preview(plan, target, None if dry_run else PREVIEW_KEYS_MAX, write)
         sys.stdout.flush()
+    for warning in plan.warnings:
+        write_note(f"warning: {warning}")
     if must_ask:
         _confirm()
     conflict = _apply(plan, target) if plan.writes and not dry_run else None
@@ -159,6 +161,7 @@ def _write_json(plan: Revert, dry_run: bool, written: int, conflicts: Iterable[b
         "atomic": plan.atomic,
         "dry_run": dry_run,
         "written": written,
+        "warnings": plan.warnings,
         "conflicts": [json_field("key", key) for key in conflicts],
     }
     sys.stdout.write(json.dumps(summary, ensure_ascii=False)[:-1] + ', "keys": [')

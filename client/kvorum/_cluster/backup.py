@@ -122,7 +122,7 @@ class BackupMethods(KeyValue):
             source: The name of the node to read from, such as a follower. A partition is read from
                 its leader if `source` is omitted or has no replica of that partition.
             without: The numbers (`Partition.group`) of permanently lost partitions. These
-                partitions are saved as empty, so that the rest can be restored.
+                partitions are saved as empty, and the file is marked as partial.
             progress: Called with the number of items and bytes written so far.
             timeout: The timeout in seconds for each request, not for the whole backup. A node
                 always gets at least 15 seconds to send the next chunk of data.
@@ -389,6 +389,8 @@ class _Backup:
         header = BackupHeader()
         header.CopyFrom(saved)
         header.created_ms = time.time_ns() // 1_000_000
+        header.omitted.SetInParent()
+        header.omitted.groups.extend(sorted(self._without))
         self._cluster_id = header.cluster_id
         self._writer.begin(header)
 

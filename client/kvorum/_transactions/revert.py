@@ -16,6 +16,7 @@ from kvorum._errors import (
     Unavailable,
 )
 from kvorum._io.caller import partly_applied
+from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline, as_point, key_or_prefix
 from kvorum._transactions.revert_plan import Revert, Row, differences, read_backup
@@ -80,20 +81,25 @@ class RevertMethods(KeyValue):
         if (point is None) == (from_backup is None) or point == 0:
             raise InvalidRequest("give either from_backup, or a time or positive revision as to")
         timeline = await Timeline.of(self._caller, first, range_end, timeout, "revert")
+        table = await self._caller.table("revert", timeout)
         if from_backup is None:
             assert point is not None, "checked above"
-            time = point if isinstance(point, datetime) else None
+            plan = Revert(self._caller, point if isinstance(point, datetime) else None)
             wanted = await past(timeline, point)
+            await plan._fill(differences(wanted, await present(timeline)), table)
         else:
             with (
                 open(from_backup, "rb")
                 if isinstance(from_backup, str | bytes | os.PathLike)
                 else nullcontext(from_backup)
             ) as file:
-                time, wanted = await read_backup(file, timeline)
-        plan, table = Revert(self._caller, time), await self._caller.table("revert", timeout)
-        await plan._fill(differences(wanted, await present(timeline)), table)
+                backup = await read_backup(file, timeline)
+            plan, current = Revert(self._caller, backup.time), await present(timeline)
+            await plan._fill(backup.differences(current, self._caller.name_prefix), table)
+            plan.warnings = tuple(backup.warnings())
         if not dry_run:
+            for warning in plan.warnings:
+                warn_application(warning)
             await self.apply_revert(plan, timeout=timeout)
         return plan
 

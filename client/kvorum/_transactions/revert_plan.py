@@ -17,9 +17,10 @@ from kvorum._io.caller import Caller
 from kvorum._kv.timeline import Timeline
 from kvorum._operations import REQUEST_BYTES_MAX
 from kvorum._types import Item
-from kvorum_proto.backup_pb2 import BackupGroup
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.times import from_microseconds
-from kvorum_proto.wire.backup_file import BackupError, BackupReader, ItemsBlock
+from kvorum_proto.wire.backup_file import BackupError, BackupReader, ItemsBlock, omission_note
+from kvorum_proto.wire.tokens import partition_of
 
 Action: TypeAlias = Literal["restore", "change", "delete", "skip"]
 Row: TypeAlias = tuple[Action, bytes, bytes | None, int]
@@ -77,11 +78,13 @@ class Revert:
         deleted: The number of keys to delete.
         skipped: The number of keys that differ, but have or had a lease.
         time: The time of the earlier state, or None for a revision.
+        warnings: Messages about keys that the backup does not or may not cover.
     """
 
     def __init__(self, caller: Caller, time: datetime | None) -> None:
         self.restored = self.changed = self.deleted = self.skipped = 0
         self.time = time
+        self.warnings: tuple[str, ...] = ()
         self._scope = caller.dispatcher.cluster_id, caller.name_prefix
         self._spool = Spool()
         self._batches: list[tuple[int, int]] = []
@@ -170,8 +173,50 @@ def _skip(item: Item) -> Row:
     return "skip", item.key, None, 0
 
 
-async def read_backup(file: BinaryIO, timeline: Timeline) -> tuple[datetime, AsyncIterator[Item]]:
-    """Verify the whole backup, and return its time and its items in the range of `timeline`."""
+class BackupState:
+    """The selected items of a backup. `empty_groups` are its partitions without any key."""
+
+    def __init__(
+        self, header: BackupHeader, empty_groups: set[int], items: AsyncIterator[Item]
+    ) -> None:
+        self.time = from_microseconds(header.created_ms * 1000)
+        self._header = header
+        self._is_marked = header.HasField("omitted")
+        self._doubtful = set(header.omitted.groups) if self._is_marked else empty_groups
+        self._items = items
+        self._keys = Counter[int]()
+        """The current keys of each doubtful partition."""
+
+    async def differences(
+        self, current: AsyncIterator[Item], namespace: bytes
+    ) -> AsyncIterator[Row]:
+        """Yield the rows that turn `current` into this state, except in omitted partitions."""
+        async for row in differences(self._items, current):
+            if self._doubtful and row[0] == "delete":
+                group = partition_of(namespace + row[1], self._header.partitions) + 1
+                if group in self._doubtful:
+                    self._keys[group] += 1
+                    if self._is_marked:
+                        continue
+            yield row
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the warnings for the rows that `differences` has seen."""
+        if note := omission_note(self._header):
+            yield (
+                f"the backup was {note}, whose keys are not reverted "
+                f"({self._keys.total()} of the selected keys)"
+            )
+            return
+        for group, count in sorted(self._keys.items()):
+            yield (
+                f"partition {group} is empty in the backup, so the revert deletes {count} of its "
+                "keys; if the backup was saved with --without, use another one"
+            )
+
+
+async def read_backup(file: BinaryIO, timeline: Timeline) -> BackupState:
+    """Verify the whole backup, and return its state in the range of `timeline`."""
     name, namespace = str(getattr(file, "name", "the backup")), timeline.caller.name_prefix
     stem, spool = namespace + timeline.key, Spool()
     groups: list[list[tuple[int, int]]] = []
@@ -193,10 +238,13 @@ async def read_backup(file: BinaryIO, timeline: Timeline) -> tuple[datetime, Asy
         raise InvalidRequest(str(error)) from None
     if not any(groups):
         subject = "with the prefix " if timeline.range_end else ""
+        if note := omission_note(reader.header):
+            name += f", which was {note},"
         raise KeyNotFound(f"{name} contains no key {subject}{stem!r}; check the file and the key")
 
     async def items() -> AsyncIterator[Item]:
         for row in heapq.merge(*map(spool.read, groups)):
             yield Item(*row)
 
-    return from_microseconds(reader.header.created_ms * 1000), items()
+    empty_groups = {count.group for count in reader.counts if not count.items}
+    return BackupState(reader.header, empty_groups, items())

@@ -254,6 +254,17 @@ def checksum_of(payload: bytes) -> bytes:
     return hashlib.blake2b(payload, digest_size=DIGEST_BYTES).digest()
 
 
+def omission_note(header: BackupHeader) -> str:
+    """Describe the partitions that a backup omits, or return "" if it names none.
+
+    >>> omission_note(BackupHeader(omitted={"groups": [2, 3]}))
+    'saved without partitions 2, 3'
+    """
+    groups = header.omitted.groups
+    noun = "partition" if len(groups) == 1 else "partitions"
+    return f"saved without {noun} {', '.join(map(str, groups))}" if groups else ""
+
+
 def etcd_padding(size_bytes: int) -> bytes:
     """Return the padding of a backup of `size_bytes` in a file from etcd's ``Snapshot`` call."""
     return bytes(-size_bytes % ETCD_ALIGNMENT)

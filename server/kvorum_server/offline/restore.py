@@ -25,6 +25,7 @@ from kvorum_proto.user_files import STANDARD_STREAM, seekable
 from kvorum_proto.wire.backup_file import (
     BackupError,
     BackupReader,
+    omission_note,
 )
 from kvorum_server.config import MIB, Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
@@ -132,6 +133,9 @@ def main(arguments: Sequence[str]) -> int:
     except (BackupError, RestoreError) as error:
         return report_error(str(error), 1)
     print(json.dumps({"restored": restored}), flush=True)
+    if omission := restored["omission"]:
+        warning = f"the backup was {omission}; the new cluster lacks those keys"
+        print(f"kvorum-server: warning: {warning}", file=sys.stderr)
     print(f"kvorum-server: warning: {_token_warning(wanted.revision_min)}", file=sys.stderr)
     return 0
 
@@ -195,6 +199,7 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
         "cluster_id": bootstrap.cluster_id.hex(),
         "identity": f"{identity:016x}",
         "items": items,
+        "omission": omission_note(reader.header),
         "file_items": sum(count.items for count in reader.counts),
         "revisions": {
             str(group): restored.meta.revision
