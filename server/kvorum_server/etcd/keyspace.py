@@ -47,6 +47,7 @@ class Keyspace:
         self.cluster_id = int.from_bytes(bootstrap.cluster_id[:8], "big")
         self._term = 1
         self._revision = 1
+        self._knows_leader_revision = False
         self.compacted_revision = 0
         """The highest compaction that this node has acknowledged."""
 
@@ -144,16 +145,17 @@ class Keyspace:
 
     @property
     def may_be_rolled_back(self) -> bool:
-        """Whether this node follows a leader but has not caught up since it started. Its replica
-        may then lack revisions that the node reported before.
+        """Whether this node follows a leader but has not learned its position since it started.
+        :attr:`revision` may then be lower than one that the node reported before.
         """
         replica = self._manager.replicas.get(self.group)
-        if replica is None or replica.is_leader:
+        if replica is None or replica.is_leader or self._knows_leader_revision:
             return False
         return not replica.consensus.fresh_at and self.has_leader
 
     def observe(self, term: int, revision: int) -> None:
-        """Record a term and a revision from another node's response."""
+        """Record a term and a revision from the leader's response."""
+        self._knows_leader_revision |= revision > 0
         self._term, self._revision = max(self._term, term), max(self._revision, revision)
 
     def fill_header(self, header: etcd.ResponseHeader, revision: int = 0) -> None:

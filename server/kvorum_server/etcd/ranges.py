@@ -251,11 +251,11 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
     """Run the first `query` of `request`. A serializable result is never older than a revision that
     this node has reported.
     """
-    keyspace = context.keyspace
+    keyspace, commits = context.keyspace, context.backend.commits
     if request.serializable and not keyspace.may_be_rolled_back:
         reported = keyspace.revision
         if keyspace.local_revision < reported:
-            await context.backend.commits.apply(keyspace.group)
+            await commits.apply(keyspace.group)
         local = keyspace.local_revision
         reported = max(reported, local)
         # With a leader, a linearizable read decides, because a follower applies entries late.
