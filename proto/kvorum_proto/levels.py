@@ -82,3 +82,5 @@ TXN_QUERY_LEVEL: Final = 6
 
 FORMAT_4_LEVEL: Final = 7
 """Rows are marked as format 4, so that 0.4 rejects a state that it would apply differently."""
+SWEEP_BUDGET_LEVEL: Final = 7
+"""A sweep leaves ``range_keys_max`` to the other deletes of its txn, and is limited in bytes."""
