@@ -287,18 +287,23 @@ class WatchManager:
             changes = self._changes(group)
             if changes is None or self._is_isolated(group, now):
                 self._end(group, outbox)
-            elif not watches.members:
-                changes.ignore()
-            elif not self._replicas[group].machine.unfinished:
+            elif watches.members and not self._replicas[group].machine.unfinished:
                 self._advance(group, watches, changes, outbox)
             if not watches.members:
-                del self._groups[group]
-                self._fresh_at.pop(group, None)
+                self._release(group)
         if len(self._groups) > 1:
             # Rotate the order, because all groups share the turn's budget.
             first = next(iter(self._groups))
             self._groups[first] = self._groups.pop(first)
         self._send_progress(now, outbox)
+
+    def _release(self, group: GroupId) -> None:
+        """Stop buffering the events of `group`, whose last watch has ended."""
+        del self._groups[group]
+        self._fresh_at.pop(group, None)
+        replica = self._replicas.get(group)
+        if replica is not None and isinstance(replica.machine, KvMachine):
+            replica.machine.changes.ignore()
 
     def is_watched(self, group: GroupId) -> bool:
         """Return whether `group` has watches on this node."""

@@ -311,6 +311,7 @@ def test_isolated_replica_ends_its_watches() -> None:
     cluster.cut_off = {follower.identity}
     follower.tick(2 * ticks)
     assert follower.ended[1, 1].code == wire.TOO_STALE
+    assert follower.replica.machine._versions.recent is None
 
 
 def test_follower_behind_on_full_disk_serves_no_watch_until_it_catches_up() -> None:
@@ -416,6 +417,16 @@ def test_events_are_not_collected_without_watches() -> None:
     assert versions.recent == []
     machine.turn(Disconnected(1))
     assert versions.recent is None
+
+
+def test_events_are_not_collected_after_last_watch_fails_as_compacted() -> None:
+    machine = alone()
+    write(machine, put(b"a"), put(b"a"), compact(3))
+    machine.watch(1, b"a", since=2)
+    assert machine.ended[1, 1].code == wire.COMPACTED
+    write(machine, put(b"a"))
+    versions = machine.replica.machine._versions
+    assert (versions.recent, versions.replaced) == (None, {})
 
 
 def test_commit_turn_answers_client_and_notifies_watched_follower() -> None:
