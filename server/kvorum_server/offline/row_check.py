@@ -41,6 +41,7 @@ from kvorum_server.kv.large_values import (
     value_bytes,
     value_row_key,
 )
+from kvorum_server.kv.mvcc import lease_of
 from kvorum_server.kv.request_ids import DIGEST_BYTES
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
@@ -510,7 +511,7 @@ class RowCheck:
                 "malformed, or the lease itself is missing from storage"
             )
         current = self._engine.get(self._current_prefix + escaped)
-        if current is None or VERSION.unpack_from(current)[3] != lease:
+        if current is None or lease_of(current) != lease:
             raise InvalidRow(
                 f"lease {lease} lists a key as attached, but that key is missing or has a "
                 "different lease, so this node's stored keys and leases contradict each other"

@@ -314,13 +314,14 @@ def write_large_values(tmp_path: Path, level: int) -> None:
         node.tick()
     raising = wire.Submission(raise_level=wire.RaiseLevel(level=level))
     node.turn(Proposed(CLIENT, CATALOG_GROUP, (1000,), encoded(raising)))
+    node.submit(wire.Submission(lease_grant=wire.LeaseGrant(lease=5, ttl_ms=60_000)))
     for key, size in ((b"a", 2000), (b"b", 2000), (b"c", 2000), (b"a", 3000), (b"b", 1)):
-        node.submit(wire.Submission(put=wire.Put(key=key, value=bytes(size))))
+        node.submit(wire.Submission(put=wire.Put(key=key, value=bytes(size), lease=5)))
     node.stop()
 
 
 @pytest.mark.parametrize(("level", "table", "rows"), [(5, "large", 2), (6, "value", 4)])
-def test_large_values_are_clean(tmp_path: Path, level: int, table: str, rows: int) -> None:
+def test_leased_large_values_are_clean(tmp_path: Path, level: int, table: str, rows: int) -> None:
     write_large_values(tmp_path, level)
     report = checked(tmp_path)
     assert not report.findings.kept
