@@ -60,6 +60,7 @@ from kvorum_server.storage.space_guard import (
     FLUSH_SLACK_BYTES,
     MEMTABLE_BLOOM_RATIO,
     OPEN_FILES_MIN,
+    ROW_OVERHEAD_BYTES,
     SpaceGuard,
 )
 
@@ -141,6 +142,7 @@ class RocksEngine:
         self._gaps = Gaps()
         self._dropped: list[int] = []
         self._writes = 0
+        self._written_bytes = self._flushed_bytes = 0
         self._closed = False
         try:
             self._check_format(read_only)
@@ -160,6 +162,9 @@ class RocksEngine:
 
     def peek(self, key: bytes) -> tuple[bool, bytes | None]:
         """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
+        # rocksdict leaks 32 bytes if it is asked to fetch the value of an absent key.
+        if not self._database.key_may_exist(key):
+            return True, None
         found = self._database.key_may_exist(key, True)
         assert isinstance(found, tuple)
         may_exist, value = found
@@ -211,10 +216,12 @@ class RocksEngine:
         self._write(batch, rows)
 
     def _write(self, batch: WriteBatch, rows: Mapping[bytes, bytes | None]) -> None:
+        size = batch.size_in_bytes() + ROW_OVERHEAD_BYTES * len(rows)
         try:
             self._database.write(batch)
         except Exception as error:
             raise _failure("write", self._directory, error) from error
+        self._written_bytes += size
         if self._space.is_holding:
             self._space.count_held(rows)
 
@@ -232,9 +239,11 @@ class RocksEngine:
     def flush(self) -> None:
         """Make all previous writes durable. Releases the GIL, and writes may continue meanwhile."""
         with self._flushing:
+            written_bytes = self._written_bytes
             self._space.flush_started()
             self._flush(wait=True)
             self._space.flush_ended()
+            self._flushed_bytes = written_bytes
 
     def flush_if_it_fits(self) -> bool:
         """Like ``flush``, but return False instead if the disk has too little free space."""
@@ -328,7 +337,10 @@ class RocksEngine:
     def data_size(self) -> DataSize:
         """Return the size of the current database files, and of the rows that await a flush."""
         file_bytes = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
-        return DataSize(file_bytes, self._space.flush_bytes())
+        # Both are upper bounds: the first misses automatic flushes, and the second includes the
+        # memtable's Bloom filter.
+        unflushed_bytes = min(self._written_bytes - self._flushed_bytes, self._space.flush_bytes())
+        return DataSize(file_bytes, unflushed_bytes)
 
     def guard_writes(self, free_bytes: Callable[[], int]) -> None:
         """From now on, hold new rows in memory while the disk is full; the caller must flush them.
