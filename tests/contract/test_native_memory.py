@@ -48,8 +48,6 @@ class MallocInfo(ctypes.Structure):
 
 def allocated_bytes() -> int:
     gc.collect(0)
-    # The type cache keeps up to 4,096 attribute names alive. Python 3.13 renamed the function.
-    (getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache)()
     LIBC.mallinfo2.restype = MallocInfo
     malloc = LIBC.mallinfo2()
     return malloc.uordblks + malloc.hblkhd + BLOCK_BYTES * sys.getallocatedblocks()
@@ -158,8 +156,9 @@ def test_failed_engine_write_does_not_leak(tmp_path: Path) -> None:
     with closing(RocksEngine(tmp_path, Config(), read_only=True)) as engine:
 
         def write() -> None:
-            with pytest.raises(EngineDamage):
+            with suppress(EngineDamage):  # `pytest.raises` itself grows for 2,000 calls
                 engine.write({bytes(9): bytes(100)})
+                pytest.fail("the write succeeded")
 
         assert leaked_bytes(write) == 0
 
