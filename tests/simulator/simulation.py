@@ -7,7 +7,7 @@
    pending operations and a few more, and all working replicas must converge, within a virtual time
    limit.
 
-3. The client history is checked against the committed log.
+3. The client history is checked against the committed log, and the nodes are checked for leaks.
 
 Every failure raises an exception, which ``run_seed`` turns into a :class:`Report`.
 """
@@ -25,6 +25,8 @@ from tests.simulator.checks.balance import check_replicas, describe_imbalance
 from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.checks.final_checks import check_run
 from tests.simulator.checks.idle_log_time import check_idle_log_time
+from tests.simulator.checks.leaks import check_no_leaks
+from tests.simulator.checks.stored_data import check_stored_data
 from tests.simulator.faults.auth import create_user_commands
 from tests.simulator.faults.nemesis import Nemesis
 from tests.simulator.options import Options, draw_options
@@ -116,6 +118,12 @@ class Simulation:
         for process in self.cluster.processes:
             require(process.has_ended, f"{process.name} did not exit: {process.describe()}")
             process.check_end()
+        self.check_without_clients()
+
+    def check_without_clients(self) -> None:
+        """Disconnect all clients, and check what remains in memory and on disk."""
+        check_no_leaks(self.cluster)
+        check_stored_data(self.cluster)
 
     def close(self) -> None:
         """Cancel the code of all unfinished processes. This is idempotent."""
@@ -130,6 +138,7 @@ class Simulation:
     def settle(self) -> None:
         """Repair the faults and check that clients and replicas make progress."""
         self.nemesis.stop()
+        check_stored_data(self.cluster)  # the final state has no leases or unfinished work
         if self.options.core_first:
             self._check_liveness(self.nemesis.repair_core())
         self.trace.note("nemesis", "repair everything")

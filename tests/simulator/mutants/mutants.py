@@ -192,6 +192,7 @@ MUTANTS = (
     Mutant(watches.skip_events_at_catch_up, "etcd#17529", profiles.many_watches),
     Mutant(watches.repeat_events_after_catch_up, "etcd#15274", profiles.many_watches),
     Mutant(watches.deliver_uncommitted_events, "Raft paper, 5.3", profiles.many_watches),
+    Mutant(watches.buffer_events_without_watches, "kvorum 0.4.0", profiles.many_watches),
     # Recipes
     Mutant(
         recipes.release_reentrant_lock_early,

@@ -64,3 +64,8 @@ def deliver_uncommitted_events(patch: pytest.MonkeyPatch) -> None:
         return Changes(ahead._versions, known._history, overlay)  # type: ignore[arg-type]
 
     patch.setattr(WatchManager, "_changes", changes_ahead)
+
+
+def buffer_events_without_watches(patch: pytest.MonkeyPatch) -> None:
+    """A replica keeps all new events in memory after its last watch has ended."""
+    patch.setattr(Changes, "ignore", lambda self: None)

@@ -196,6 +196,7 @@ class ScenarioRun:
         self.setup.trace.note("setup", "all workload steps have finished")
         self.setup.finish()
         self._check()
+        self.setup.simulation.check_without_clients()
 
     def _run_phases(self) -> None:
         simulation = self.setup.simulation
