@@ -379,7 +379,9 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
 async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
     release: Release, consensus: str, transport: Transport, old: Path, tmp_path: Path
 ) -> None:
-    cluster = Cluster(tmp_path, options=["--consensus", consensus, *OPTIONS])
+    # From 0.4 on, a retained log would make the snapshots unnecessary.
+    retention = ["--log-retention-bytes", "0"] if release in RELEASES[3:] else []
+    cluster = Cluster(tmp_path, options=["--consensus", consensus, *OPTIONS, *retention])
     cluster.transport = transport
     for node in cluster.nodes:
         node.modules = old
