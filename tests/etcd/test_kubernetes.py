@@ -6,6 +6,7 @@ the watch cache is on, and the API server authenticates to kvorum with a client 
 """
 
 import asyncio
+import base64
 import contextlib
 import itertools
 import json
@@ -409,6 +410,29 @@ async def test_cluster_restored_from_etcdctl_snapshot_has_all_objects(tmp_path: 
     saved = [one for one in before["/api/v1/configmaps"] if "value" in one["data"]]
     assert len(saved) == 100
     assert all(one in after["/api/v1/configmaps"] for one in saved)
+
+
+@pytest.mark.slow
+async def test_api_server_with_200_mebibytes_of_secrets_is_ready_after_restart(
+    tmp_path: Path,
+) -> None:
+    program, path = require("kube-apiserver"), "/api/v1/namespaces/default/secrets"
+    names = [f"s{number:03}" for number in range(400)]
+    data = {"value": base64.b64encode(os.urandom(512 << 10)).decode()}
+    secrets = [{"metadata": {"name": name}, "data": data} for name in names]
+    async with running_cluster(tmp_path, 1) as cluster:
+        with ApiServer(program, tmp_path / "old", cluster.endpoints).started() as old:
+            await old.ready()
+            async with old.client() as api:
+                await create_all(api, path, secrets)
+        with ApiServer(program, tmp_path / "new", cluster.endpoints).started() as new:
+            await new.ready()
+            async with new.client() as api:
+                api.session.headers["Accept"] = (
+                    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
+                )
+                from_cache = await api.call("GET", path, resourceVersion=0)
+    assert [name_of(item) for item in from_cache["items"]] == names
 
 
 async def kill_as_leader(cluster: Cluster, node: NodeProcess) -> None:

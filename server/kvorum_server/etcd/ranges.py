@@ -51,6 +51,8 @@ class Reservation:
         """The total size of the key ranges that were already read for this response. The response
         to a txn can contain several ranges.
         """
+        self.later_ranges = 0
+        """The number of ranges that follow the current one."""
 
     @property
     def must_wait(self) -> bool:
@@ -82,15 +84,20 @@ class Reservation:
             if self._can_send():  # other responses may have been queued in the meantime
                 return
 
-    async def grow(self, range_bytes: int) -> None:
-        """Extend the reservation to `range_bytes` in total, waiting if necessary. Raise EtcdError
-        above the maximum response size.
+    async def grow(self, selection: Selection) -> None:
+        """Extend the reservation to cover `selection`, waiting if necessary. Above the maximum
+        response size, shorten `selection` or raise EtcdError.
         """
-        size_bytes = self.finished_bytes + range_bytes
+        free_bytes = self._reader.response_bytes_max - self.finished_bytes
+        # Each later range needs space for its first key.
+        later_bytes = min(self.later_ranges * self._reader.value_bytes_max, free_bytes // 2)
+        selection.shorten(free_bytes - later_bytes)
+        size_bytes = self.finished_bytes + selection.size_bytes
         if size_bytes > self._reader.response_bytes_max:
             reason = (
                 f"the response would exceed {self._reader.response_bytes_max} bytes, half of "
-                "replies_bytes_max; read the range in pages with a limit, or raise that option"
+                "replies_bytes_max; read the range in pages, with a limit and in key order, or "
+                "raise that option"
             )
             raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, reason))
         while size_bytes > MEDIUM_BYTES and not self._has_lock:
@@ -145,6 +152,7 @@ class RangeReader:
 
     def __init__(self, config: Config) -> None:
         self.response_bytes_max = config.replies_bytes_max // 2
+        self.value_bytes_max = config.value_bytes_max
         self.medium_reads = asyncio.Semaphore(MEDIUM_READS_MAX)
         self.large_read = asyncio.Lock()
 
@@ -206,7 +214,10 @@ class RangeReader:
         reservation = Reservation(self, context, can_restart=False)
         try:
             await reservation.start()
-            for selection, spans in reads:
+            reservation.later_ranges = len(reads)
+            # Reads that can be shortened get the space that the others leave.
+            for selection, spans in sorted(reads, key=lambda read: read.selection.can_shorten):
+                reservation.later_ranges -= 1
                 for span in reversed(spans) if selection.is_reverse else spans:
                     if selection.is_full:
                         selection.add_unread(await _count(context, span))
@@ -214,7 +225,7 @@ class RangeReader:
                     page = await _read_past_page(context, span, selection)
                     selection.add(page)
                     await self._read_rest(context, span, page, selection, reservation)
-                    await reservation.grow(selection.size_bytes)
+                    await reservation.grow(selection)
                 selection.finish()
                 reservation.finished_bytes += selection.size_bytes
         finally:
@@ -240,7 +251,7 @@ class RangeReader:
             )
             selection.add(page)
             read += page.count
-            await reservation.grow(selection.size_bytes)
+            await reservation.grow(selection)
         if page.next_key and total >= 0:
             selection.add_unread(total - read)
         elif page.next_key:

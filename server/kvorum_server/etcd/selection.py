@@ -62,6 +62,9 @@ class Selection:
         """
         self.is_reverse = self._is_descending and not self._sort_field
         """Whether the caller must read the key range in descending key order."""
+        self.can_shorten = self._limit > 0 and not self._sort_field
+        """Whether the client reads in pages, and can continue after the last key of any page."""
+        self._is_shortened = False
         self.size_bytes = 0
 
     def fill_query(self, query: wire.Range) -> None:
@@ -82,15 +85,20 @@ class Selection:
 
     @property
     def is_full(self) -> bool:
-        """Whether the response has reached the request's limit, so that the remaining keys of the
-        range only need to be counted.
-        """
-        return self.stops_at_limit and len(self._response.kvs) == self._limit
+        """Whether the remaining keys of the range only need to be counted."""
+        return self._is_shortened or (
+            self.stops_at_limit and len(self._response.kvs) == self._limit
+        )
+
+    def shorten(self, bytes_max: int) -> None:
+        """End the response within `bytes_max` if the request allows that. Keep at least one key."""
+        kvs = self._response.kvs
+        while self.can_shorten and self.size_bytes > bytes_max and len(kvs) > 1:
+            self.size_bytes -= kvs.pop().ByteSize() + ITEM_OVERHEAD_BYTES
+            self._is_shortened = self._response.more = True
 
     def add_unread(self, count: int) -> None:
-        """Add `count` to the response's key count, for keys that were not read because the
-        request's limit was reached.
-        """
+        """Count keys that were not read because the response is full."""
         self._response.count += count
         self._response.more |= count > 0
 

@@ -198,10 +198,43 @@ async def test_range_above_the_memory_bound_names_the_remedy(tmp_path):
     async with serving(tmp_path, replies_bytes_max=4 << 20) as served:
         for number in range(6):
             await served.kv.put(f"k{number}", bytes(500_000))
-        status, message = await failure(served.etcd.Range(pb.RangeRequest(**ALL)))
-        assert status == "RESOURCE_EXHAUSTED"
-        assert "read the range in pages" in message
+        for fields in ({}, {"limit": 6, "sort_target": "MOD"}):
+            status, message = await failure(served.etcd.Range(pb.RangeRequest(**ALL, **fields)))
+            assert status == "RESOURCE_EXHAUSTED"
+            assert "read the range in pages" in message
         assert len((await served.etcd.Range(pb.RangeRequest(**ALL, limit=3))).kvs) == 3
+
+
+@pytest.mark.parametrize("options", [{}, {"etcd_tag": "etcd"}])
+async def test_limited_range_above_the_memory_bound_returns_a_shorter_page(tmp_path, options):
+    async with serving(tmp_path, replies_bytes_max=4 << 20, **options) as served:
+        names = [b"k%d" % number for number in range(10)]
+        for name in names:
+            await served.etcd.Put(pb.PutRequest(key=name, value=bytes(500_000)))
+        for fields, expected in [
+            ({}, (names[:4], 10, True)),
+            ({"limit": 5}, (names[:4], 10, True)),
+            ({"key": names[5]}, (names[5:9], 5, True)),
+            ({"key": names[6]}, (names[6:], 4, False)),
+            ({"revision": 8}, (names[:4], 7, True)),
+            ({"sort_order": "DESCEND"}, (names[:5:-1], 10, True)),
+            ({"min_mod_revision": 3}, (names[1:5], 10, True)),
+        ]:
+            request = ALL | {"limit": 100} | fields
+            alone = await served.etcd.Range(pb.RangeRequest(**request))
+            txn = await served.etcd.Txn(pb.TxnRequest(success=[get(**request)]))
+            for page in (alone, txn.responses[0].response_range):
+                assert (keys(page), page.count, page.more) == expected, fields
+
+
+async def test_limited_txn_reads_share_the_space_that_unlimited_reads_leave(tmp_path):
+    async with serving(tmp_path, replies_bytes_max=4 << 20, **SMALL_PAGES) as served:
+        names = await fill(served, 30, bytes(100_000))
+        reads = [get(**ALL, limit=99)] * 2 + [get(key=names[0], range_end=names[12])]
+        txn = await served.etcd.Txn(pb.TxnRequest(success=[delete(key=names[20]), *reads]))
+        pages = [one.response_range for one in txn.responses[1:]]
+        found = [(keys(page), page.count, page.more) for page in pages]
+        assert found == [(names[:4], 29, True)] * 2 + [(names[:12], 12, False)]
 
 
 async def test_deleting_all_keys_has_no_size_limit_and_spares_locks(tmp_path):
