@@ -238,7 +238,14 @@ def test_oversized_command_does_not_fail_the_rest_of_its_batch(target: Target) -
     assert target.http("GET", "/v1/kv/n") == (200, b"v")
 
 
-@pytest.mark.parametrize(("name", "encode"), [("gzip", gzip.compress), ("deflate", zlib.compress)])
+def gzip_members(data: bytes) -> bytes:
+    return b"".join(map(gzip.compress, (data[:-5], b"", data[-5:])))
+
+
+@pytest.mark.parametrize(
+    ("name", "encode"),
+    [("gzip", gzip.compress), ("gzip", gzip_members), ("deflate", zlib.compress)],
+)
 def test_compressed_body_is_accepted_only_if_it_is_whole(target: Target, name, encode) -> None:
     value, headers = os.urandom(100_000) + bytes(MIB), {"Content-Encoding": name}
     path, body = "/api/key?key_base64=eg==&revision=0", encode(value)

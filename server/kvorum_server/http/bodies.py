@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from kvorum_server.http.api_calls import PART_BYTES
-from kvorum_server.transport.http2.messages import WINDOW_BITS
+from kvorum_server.transport.http2.messages import WINDOW_BITS, Inflater
 
 UNSUPPORTED_ENCODINGS = ("br", "zstd", "compress")
 """Other unknown values are ignored, because some clients send their character set there."""
@@ -32,12 +32,14 @@ class BodyReader:
         self._bytes_max = bytes_max
         self._received_bytes = self._returned_bytes = 0
         self._encoding = request.headers.get("Content-Encoding", "").lower()
-        bits = WINDOW_BITS.get(self._encoding.encode(errors="replace"))
-        self._decompressor = None if bits is None else zlib.decompressobj(bits)
+        encoding = self._encoding.encode(errors="replace")
+        self._inflater = Inflater(encoding) if encoding in WINDOW_BITS else None
 
     def restart_limit(self) -> None:
         """Allow another `bytes_max` bytes, for the next message of a request stream."""
         self._received_bytes = self._returned_bytes = 0
+        if self._inflater is not None:
+            self._inflater.members = 1
 
     async def read_all(self) -> bytes:
         """Return the whole body. Raise like :meth:`read`."""
@@ -63,17 +65,16 @@ class BodyReader:
         return part
 
     async def _decode(self) -> bytes:
-        decompressor = self._decompressor
-        if decompressor is None:
+        inflater = self._inflater
+        if inflater is None:
             return await self._content.read(PART_BYTES)
-        data = decompressor.unconsumed_tail
         await asyncio.sleep(0)  # inflating a buffered body must not block the event loop
-        while not (part := decompressor.decompress(data, PART_BYTES)):
+        while not (part := inflater.read(PART_BYTES)):
             data = await self._content.read(PART_BYTES)
-            if decompressor.unused_data or not (data or decompressor.eof):
-                raise zlib.error("the compressed data is truncated or has trailing bytes")
             if not data:
+                inflater.finish()
                 break
+            inflater.feed(data)
             self._received_bytes += len(data)
             # Empty blocks produce no output. Incompressible data grows slightly.
             if self._received_bytes > self._bytes_max + PART_BYTES:

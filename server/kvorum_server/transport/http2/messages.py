@@ -30,6 +30,9 @@ accept by default.
 UNESCAPED: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
+MEMBERS_MAX: Final = 256
+"""The most gzip members in one request. Empty members cost CPU time, but have no size to limit."""
+INFLATE_STEP_BYTES: Final = 16 << 10
 """The ``wbits`` argument of zlib, by the name of the compression in ``grpc-encoding``."""
 
 UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -105,16 +108,54 @@ def decompress(data: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
         )
         error.metadata = [*error.metadata, ("grpc-accept-encoding", "identity,deflate,gzip")]
         raise error
-    decompressor = zlib.decompressobj(WINDOW_BITS[encoding])
+    inflater, message = Inflater(encoding), bytearray()
     try:
-        message = decompressor.decompress(data, bytes_max + 1)
+        # In steps, because zlib copies the remaining input at the end of each member.
+        for start in range(0, len(data), INFLATE_STEP_BYTES):
+            inflater.feed(data[start : start + INFLATE_STEP_BYTES])
+            while part := inflater.read(bytes_max + 1 - len(message)):
+                message += part
+                if len(message) > bytes_max:
+                    return None
+        inflater.finish()
     except zlib.error:
-        message = b""
-    if len(message) > bytes_max:
-        return None
-    if not decompressor.eof or decompressor.unused_data:
         raise BadRequest(
             Status.INTERNAL,
             f"cannot decompress a request message: it is not valid {encoding.decode()} data",
-        )
-    return message
+        ) from None
+    return bytes(message)
+
+
+class Inflater:
+    """Decompresses a deflate stream or a series of gzip members. Invalid data raises zlib.error."""
+
+    def __init__(self, encoding: bytes) -> None:
+        self._encoding = encoding
+        self._member = zlib.decompressobj(WINDOW_BITS[encoding])
+        self._input = b""
+        self.members = 1
+
+    def feed(self, data: bytes) -> None:
+        """Append compressed `data` to the input."""
+        self._input += data
+
+    def read(self, bytes_max: int) -> bytes:
+        """Return up to `bytes_max` bytes, or ``b""`` if more input is needed."""
+        while True:
+            member = self._member
+            if not member.eof:
+                part = member.decompress(self._input, bytes_max)
+                self._input = member.unused_data or member.unconsumed_tail
+                if part:
+                    return part
+            if not (member.eof and self._input):
+                return b""
+            if self._encoding != b"gzip" or self.members >= MEMBERS_MAX:
+                raise zlib.error("the compressed data has trailing bytes")
+            self.members += 1
+            self._member = zlib.decompressobj(WINDOW_BITS[self._encoding])
+
+    def finish(self) -> None:
+        """Check that the input was complete."""
+        if not self._member.eof:
+            raise zlib.error("the compressed data is truncated")

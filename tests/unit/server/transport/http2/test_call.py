@@ -145,6 +145,16 @@ def test_compressed_message_is_inflated_unless_corrupt(
         assert post(link, "/unary/echo", body, encoding).error == MALFORMED
 
 
+def test_gzip_members_are_joined_up_to_a_limit(link: Link) -> None:
+    def send(parts: list[bytes]) -> Response:
+        data = b"".join(gzip.compress(part, compresslevel=0) for part in parts)
+        return post(link, "/unary/echo", message(data, compressed=True), "gzip")
+
+    parts = [b"a" * 20_000, b"", *[b"b"] * 254]
+    assert send(parts).messages == [b"".join(parts)]
+    assert send([*parts, b""]).error == MALFORMED
+
+
 def test_unknown_compression_lists_the_supported_ones(link: Link) -> None:
     response = post(link, "/unary/echo", message(b"x", compressed=True), "snappy")
     assert response.status == Status.UNIMPLEMENTED.value
