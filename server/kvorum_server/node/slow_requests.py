@@ -2,7 +2,19 @@
 
 from collections.abc import Sequence
 
-from kvorum_proto.command_pb2 import Query, Submission
+from google.protobuf.message import Message
+
+from kvorum_proto.command_pb2 import (
+    Decide,
+    Operation,
+    Prepare,
+    Query,
+    Reserve,
+    Submission,
+    TransactionPart,
+    Txn,
+    Validate,
+)
 from kvorum_proto.shorten import shorten
 from kvorum_server.events import Served
 from kvorum_server.types import OperatorLog
@@ -76,9 +88,7 @@ def stages(served: Served, now: float) -> dict[str, float]:
 
 
 def key_of(example: Submission | Query) -> str:
-    """Return the key that a command or query accesses, shortened for display in the slow request
-    log. For a range request, return the start of the range. Return an empty string if the request
-    has no key.
+    """Return the first key or range start in a request, shortened for the log, or "".
 
     >>> from kvorum_proto.command_pb2 import Get, Put
     >>> key_of(Query(get=Get(key=b"orders/7"))), key_of(Submission(put=Put(key=b"\\xff")))
@@ -88,8 +98,24 @@ def key_of(example: Submission | Query) -> str:
         about = example.WhichOneof("query")
     else:
         about = example.WhichOneof("command")
-    key = getattr(getattr(example, about), "key", b"") if about else b""
+    key = _first_key(getattr(example, about)) if about else b""
     return shorten(key.decode("utf-8", "backslashreplace"))
+
+
+def _first_key(request: Message) -> bytes:
+    parts: Sequence[Message]
+    match request:
+        case Txn():
+            parts = [*request.compares, *request.success, *request.failure]
+        case TransactionPart():
+            parts = [*request.writes, *request.reads, *request.scans]
+        case Prepare() | Decide() | Validate() | Reserve():
+            parts = [request.part]
+        case Operation():
+            parts = [value for _, value in request.ListFields()]
+        case _:
+            return getattr(request, "key", b"")
+    return next(filter(None, map(_first_key, parts)), b"")
 
 
 def _ms(seconds: float) -> float:

@@ -5,7 +5,7 @@ from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Effects, Served, Transition
 from kvorum_server.http.activity import INTERVAL_SECONDS, INTERVALS, ActivityLog
 from kvorum_server.http.instruments import Instruments
-from kvorum_server.node.slow_requests import SlowRequests, stages
+from kvorum_server.node.slow_requests import SlowRequests, key_of, stages
 from kvorum_server.replica.timing import LogTimings
 from tests.unit.server.multigroup.manager_setup import GROUP, alone, get, put
 
@@ -108,6 +108,20 @@ def test_slow_requests_are_logged_with_rate_limit() -> None:
     silent = Lines()
     SlowRequests(0.0, silent).check([late], 100.0)
     assert silent.lines == []
+
+
+def test_slow_transaction_is_logged_with_its_first_key() -> None:
+    write, other = {"put": {"key": b"k"}}, {"delete": {"key": b"other"}}
+    for request in (
+        wire.Submission(txn={"compares": [{"key": b"k"}], "success": [other]}),
+        wire.Submission(txn={"failure": [{"lease_grant": {}}, {"txn": {"success": [write]}}]}),
+        wire.Submission(prepare={"part": {"writes": [write, other]}}),
+        wire.Submission(decide={"part": {"writes": [write]}}),
+        wire.Query(txn={"success": [{"range": {"key": b"k"}}]}),
+        wire.Query(validate={"part": {"reads": [{"key": b"k"}]}}),
+    ):
+        assert key_of(request) == "k", request
+    assert key_of(wire.Submission(txn={})) == ""
 
 
 def test_elections_and_new_leaders_are_counted() -> None:
