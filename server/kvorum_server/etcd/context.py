@@ -25,6 +25,11 @@ LONG_TIMEOUT_SECONDS = 60.0
 """The limit if another node would not help: during a large delete, or after a txn was applied."""
 
 
+def minor_version(version: str) -> str:
+    """Return the cluster and storage version of etcd's release `version`: 3.6.0 for 3.6.5."""
+    return version.rpartition(".")[0] + ".0"
+
+
 class Exchange(Protocol):
     """The interface through which one etcd API call reads its requests and sends its responses, as
     serialized protobuf messages.

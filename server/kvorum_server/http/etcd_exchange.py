@@ -26,6 +26,7 @@ from kvorum_server.http.api_calls import (
     SharedBuffers,
 )
 from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
+from kvorum_server.transport.http2.call import CallCounts
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
@@ -104,10 +105,13 @@ class JsonExchange(HttpExchange):
         caller: RemoteCaller,
         buffers: SharedBuffers,
         recheck: Callable[[], Error | None],
+        *,
+        counts: CallCounts,
     ) -> None:
         super().__init__(request, buffers, HEADERS)
         self.caller = caller
         self._recheck = recheck
+        self._counts = counts
         self._signature = signature
         self._splitter = ObjectSplitter(signature.request_bytes_max)
         # The last part of a message may also contain the start of the next message.
@@ -129,7 +133,9 @@ class JsonExchange(HttpExchange):
             self._has_read = True
         if text is None:
             return None
-        return parse_request(self._signature.request, text).SerializeToString()
+        message = parse_request(self._signature.request, text).SerializeToString()
+        self._counts.received_bytes += len(message)
+        return message
 
     async def _read_only_object(self) -> bytes:
         try:
@@ -175,6 +181,7 @@ class JsonExchange(HttpExchange):
 
     def post(self, message: bytes, /) -> None:
         """Queue the protobuf response `message`. It is converted to JSON when it is sent."""
+        self._counts.sent_bytes += len(message)
         if self._signature.has_response_stream:
             super().post(message)
         else:

@@ -13,6 +13,7 @@ from kvorum import Busy
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.api import EtcdApi, descriptor_of, streaming_of
+from kvorum_server.etcd.context import minor_version
 from kvorum_server.etcd.errors import EtcdError, failure_of, failure_of_rejection, kvorum_failure
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.statuses import STOPPED
@@ -141,8 +142,8 @@ class JsonGateway:
 
     async def _version(self, _: web.Request) -> web.Response:
         version = self._config.etcd_api_version
-        cluster_version = version.rpartition(".")[0] + ".0"
-        return json_response({"etcdserver": version, "etcdcluster": cluster_version})
+        minor = minor_version(version)
+        return json_response({"etcdserver": version, "etcdcluster": minor, "storage": minor})
 
     async def _health(self, _: web.Request) -> web.Response:
         reason = "; ".join(check.failure for check in self._checks() if check.fails_probe)
@@ -156,17 +157,25 @@ class JsonGateway:
     async def _call(
         self, name: str, signature: Signature, request: web.Request
     ) -> web.StreamResponse:
+        counts, status = self._api.call_counts[name], Status.CANCELLED
+        counts.started += 1
         try:
             caller = self._authorize(name, request)
             recheck = partial(self._guard.authorize, name, caller, True)
-            exchange = JsonExchange(request, signature, caller, self._calls.buffers, recheck)
+            exchange = JsonExchange(
+                request, signature, caller, self._calls.buffers, recheck, counts=counts
+            )
             backend = self._api.backend(caller)
             with self._admit(name, backend, request), contextlib.closing(exchange):
-                return await exchange.finish(await self._api.serve(name, exchange, backend))
+                failure = await self._api.serve(name, exchange, backend)
+                status = Status.OK if failure is None else failure.status
+                return await exchange.finish(failure)
         except (EtcdError, Busy) as error:
-            return error_response(
-                failure_of(error), request, is_stream=signature.has_response_stream
-            )
+            failure = failure_of(error)
+            status = failure.status
+            return error_response(failure, request, is_stream=signature.has_response_stream)
+        finally:
+            counts.ended[status.value] += 1
 
     def _authorize(self, name: str, request: web.Request) -> RemoteCaller:
         """Return the caller of `request`. Raise EtcdError if it may not call the method `name`."""

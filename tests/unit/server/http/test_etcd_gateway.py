@@ -74,7 +74,7 @@ async def test_health_fails_without_a_leader(tmp_path):
         health = await http.get("/health")
         assert (health.status, (await health.json())["health"]) == (503, "false")
         version = await (await http.get("/version")).json()
-        assert version == {"etcdserver": "3.6.5", "etcdcluster": "3.6.0"}
+        assert version == {"etcdserver": "3.6.5", "etcdcluster": "3.6.0", "storage": "3.6.0"}
         assert (await post(http, "kv/put", PUT))[0] == 503
 
 

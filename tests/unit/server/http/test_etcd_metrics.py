@@ -4,6 +4,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from google.protobuf import json_format
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum_proto import etcd_pb2 as pb
@@ -26,6 +27,13 @@ async def scrape(node):
         for one in family.samples
         if one.name.startswith(("etcd_", "grpc_"))
     }
+
+
+async def until_watch_is_canceled(node):
+    async def has_ended():
+        return (await scrape(node)).get("grpc_server_handled_total Watch Canceled") == 1
+
+    await eventually(has_ended, "the stream counts as canceled")
 
 
 async def test_metrics_follow_the_calls_and_are_documented(tmp_path):
@@ -55,12 +63,30 @@ async def test_metrics_follow_the_calls_and_are_documented(tmp_path):
         watch = WatchClient(served.etcd)
         await watch.create(key=b"k")
         watch.call.cancel()
+        await until_watch_is_canceled(served.node)
 
-        async def has_ended():
-            found = await scrape(served.node)
-            return found.get("grpc_server_handled_total Watch Canceled") == 1
 
-        await eventually(has_ended, "the stream counts as canceled")
+async def test_json_calls_count_like_grpc_calls(tmp_path):
+    async with (
+        serving(tmp_path) as served,
+        aiohttp.ClientSession(f"http://{served.node.config.listen}") as http,
+    ):
+        response = await (await http.post("/v3/kv/put", json={"key": "aw=="})).text()
+        await http.post("/v3/kv/put", json={})
+        await http.post("/v3/kv/put", json={}, headers={"Origin": "http://other.test"})
+        sent = json_format.Parse(response, pb.PutResponse())
+        expected = {
+            "etcd_network_client_grpc_received_bytes_total": pb.PutRequest(key=b"k").ByteSize(),
+            "etcd_network_client_grpc_sent_bytes_total": sent.ByteSize(),
+            "grpc_server_started_total Put": 3,
+            "grpc_server_handled_total Put OK": 1,
+            "grpc_server_handled_total Put InvalidArgument": 1,
+            "grpc_server_handled_total Put PermissionDenied": 1,
+        }
+        found = await scrape(served.node)
+        assert {name: found.get(name) for name in expected} == expected
+        (await http.post("/v3/watch", json={"create_request": {"key": "aw=="}})).close()
+        await until_watch_is_canceled(served.node)
 
 
 @pytest.mark.parametrize("partitions", [1, 2])
