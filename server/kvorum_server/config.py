@@ -401,7 +401,7 @@ class Config:
     )
     snapshot_timeout_ticks: int = _option(
         400,
-        "Time without progress after which a snapshot transfer or backup fails. A snapshot gets "
+        "Time without progress after which a snapshot transfer fails. A snapshot gets "
         "one more tick for every 4 MiB that it has transferred.",
         1,
     )

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import io
 import signal
 
 import aiohttp
@@ -65,6 +66,22 @@ async def test_serializable_read_finds_a_revision_that_the_leader_acknowledged(c
             revision = (await kv.put("k", "v")).revision
             read = await etcd.Range(pb.RangeRequest(key=b"k", revision=revision, serializable=True))
             assert read.kvs[0].mod_revision == revision
+
+
+async def test_backups_and_leader_transfer_do_not_wait_for_a_silent_follower(cluster, kv):
+    await kv.put("k", "saved value")
+    await cluster.caught_up()
+    async with at_follower(cluster) as (node, etcd), contextlib.AsyncExitStack() as stack:
+        leader = await cluster.leader()
+        (silent,) = (one for one in cluster.nodes if one not in (node, leader))
+        silent.signal(signal.SIGSTOP)
+        stack.callback(silent.signal, signal.SIGCONT)
+        blobs = [one.blob async for one in etcd.Snapshot(pb.SnapshotRequest())]
+        assert b"saved value" in b"".join(blobs)
+        async with asyncio.timeout(30):
+            for source in ("", node.name):
+                await kv.backup(io.BytesIO(), source=source, timeout=600)
+            await kv.transfer_leadership(1, node.name, timeout=600)
 
 
 async def test_read_only_txn_is_not_a_log_entry(cluster, kv):

@@ -29,7 +29,7 @@ from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from kvorum._cluster.status import cluster_status, leader_of
+from kvorum._cluster.status import cluster_status, has_leaders, leader_of
 from kvorum._core.results import RANGE
 from kvorum._errors import (
     InvalidRequest,
@@ -44,7 +44,7 @@ from kvorum._io.channel import failure_of, responses
 from kvorum._io.environment import LOGGER
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.global_read_lock import global_read_lock
-from kvorum._types import BackupSummary, Duration
+from kvorum._types import BackupSummary, ClusterStatus, Duration
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
@@ -233,12 +233,19 @@ class _Backup:
         """Return each group's source: the chosen node if it has a replica, or else the leader. Omit
         groups with neither.
         """
+
+        def has_sources(status: ClusterStatus) -> bool:
+            has_source = not self._source or any(node.name == self._source for node in status.nodes)
+            # Only the responses of all nodes can show that an excluded group has no leader.
+            return has_source and has_leaders([*groups, *self._without], status)
+
         dispatcher = self._caller.dispatcher
         status = await cluster_status(
             self._caller.environment.dial,
             dispatcher.addresses(),
             self._timeout,
             dispatcher.cluster_id,
+            until=has_sources,
         )
         preferred = [node for node in status.nodes if node.name == self._source]
         if self._source and not preferred:

@@ -5,9 +5,10 @@ the dispatcher, its retries and its search for a leader.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 
-from kvorum._errors import KvorumError, PermissionDenied, Unauthenticated, Unavailable
+from kvorum._errors import PermissionDenied, Unauthenticated, Unavailable
 from kvorum._io.channel import Dial, failure_of, request
 from kvorum._types import (
     Activity,
@@ -184,46 +185,64 @@ async def cluster_status(
     cluster_id: bytes = b"",
     *,
     activity: bool = False,
+    until: Callable[[ClusterStatus], bool] | None = None,
 ) -> ClusterStatus:
     """Query the status of all `endpoints` concurrently, then of the other members that they report.
 
     A node counts as unreachable if its cluster ID is not `cluster_id`. If `cluster_id` is empty,
     use the first ID that an endpoint reports. Raise `PermissionDenied` or `Unauthenticated` if a
-    node rejects the client and no node returns its status.
+    node rejects the client and no node returns its status. Stop waiting for the other nodes when
+    the responses so far satisfy `until`.
     """
-    auth_error: KvorumError | None = None
+    calls: dict[str, asyncio.Task[NodeStatus]] = {}
+    status = ClusterStatus((), ())
+    query = partial(node_status, dial, timeout=timeout, activity=activity)
+    try:
+        while until is None or not until(status):
+            for endpoint in (*endpoints, *_missing_members(status)):
+                if endpoint not in calls:
+                    calls[endpoint] = asyncio.create_task(query(endpoint))
+            pending = [call for call in calls.values() if not call.done()]
+            if not pending:
+                break
+            # Without a cluster ID, the order of `endpoints` decides, not the fastest response.
+            is_eager = until is not None and bool(cluster_id or status.nodes)
+            when = asyncio.FIRST_COMPLETED if is_eager else asyncio.ALL_COMPLETED
+            await asyncio.wait(pending, return_when=when)
+            status = _combine(calls, cluster_id)
+    finally:
+        for call in calls.values():
+            call.cancel()
+        responses = await asyncio.gather(*calls.values(), return_exceptions=True)
+    for response in reversed(responses):
+        if isinstance(response, PermissionDenied | Unauthenticated) and not status.nodes:
+            raise response
+    return status
+
+
+def _missing_members(status: ClusterStatus) -> list[str]:
+    """Return the addresses of the members that have not responded."""
+    found = {node.identity for node in status.nodes}
+    members = [member for node in status.nodes for member in node.members if not member.expected]
+    return sorted({member.address for member in members if member.identity not in found})
+
+
+def _combine(calls: Mapping[str, asyncio.Task[NodeStatus]], cluster_id: bytes) -> ClusterStatus:
+    """Return the results of the completed `calls`, which are keyed by endpoint."""
     nodes: dict[int, NodeStatus] = {}
     unreachable: dict[str, str] = {}
-    queried: set[str] = set()
-    while endpoints := [endpoint for endpoint in endpoints if endpoint not in queried]:
-        queried.update(endpoints)
-        responses = await asyncio.gather(
-            *(node_status(dial, endpoint, timeout, activity=activity) for endpoint in endpoints),
-            return_exceptions=True,
-        )
-        for endpoint, response in zip(endpoints, responses, strict=True):
-            if isinstance(response, NodeStatus):
-                cluster_id = cluster_id or response.cluster_id
-                if reason := foreign_reason(response, cluster_id):
-                    unreachable[endpoint] = f"{endpoint} {reason}"
-                else:
-                    nodes.setdefault(response.identity, response)
-            elif isinstance(response, Unavailable):
-                unreachable[endpoint] = str(response)
-            elif isinstance(response, PermissionDenied | Unauthenticated):
-                unreachable[endpoint], auth_error = str(response), response
-            else:
-                raise response
-        endpoints = sorted(
-            {
-                member.address
-                for node in nodes.values()
-                for member in node.members
-                if member.identity not in nodes and not member.expected
-            }
-        )
-    if auth_error is not None and not nodes:
-        raise auth_error
+    for endpoint, call in calls.items():
+        if not call.done():
+            continue
+        if isinstance(call.exception(), Unavailable | PermissionDenied | Unauthenticated):
+            unreachable[endpoint] = str(call.exception())
+            continue
+        node = call.result()
+        cluster_id = cluster_id or node.cluster_id
+        if reason := foreign_reason(node, cluster_id):
+            unreachable[endpoint] = f"{endpoint} {reason}"
+        else:
+            nodes.setdefault(node.identity, node)
     return ClusterStatus(tuple(nodes.values()), tuple(unreachable.items()))
 
 
@@ -352,9 +371,9 @@ async def transfer_leadership(
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout
-    while (
-        leader := leader_of(group, await cluster_status(dial, endpoints, timeout, cluster_id))
-    ) is None:
+    until = partial(has_leaders, [group])
+    query = partial(cluster_status, dial, endpoints, timeout, cluster_id, until=until)
+    while (leader := leader_of(group, await query())) is None:
         if loop.time() >= deadline:
             raise Unavailable(
                 f"no reachable node leads group {group}; try again when one is elected"
@@ -368,6 +387,23 @@ async def transfer_leadership(
             broken,
             f"the request to transfer leadership of group {group} from {leader} failed: {broken}",
         ) from None
+
+
+def has_leaders(groups: Iterable[int], status: ClusterStatus) -> bool:
+    """Return whether each of `groups` has a leader whose term a majority of its voters reports.
+
+    A leader's own claim is not enough, because it may have been deposed.
+    """
+    leaders = _leaders(status)
+    terms = {(node.identity, one.group): one.term for node in status.nodes for one in node.groups}
+    for group in groups:
+        if group not in leaders:
+            return False
+        _, _, leader = leaders[group]
+        voters = [one.identity for one in leader.replicas if one.role != "learner"]
+        if 2 * sum(terms.get((voter, group)) == leader.term for voter in voters) <= len(voters):
+            return False
+    return True
 
 
 def leader_of(group: int, status: ClusterStatus) -> str | None:

@@ -8,7 +8,7 @@ cost is that the old rows in the snapshot cannot be freed.
 
 Rows are read on the event loop in small chunks, and other work runs in between. A chunk is read
 only after the previous chunk has been sent, so a slow client delays only its own backup. A client
-that stops reading is disconnected after ``snapshot_timeout_ticks``, so that the old rows can be
+that stops reading is disconnected after ``UNREAD_SECONDS_MAX``, so that the old rows can be
 freed. At most ``backup_streams_max`` backups run concurrently.
 
 The client passes a revision from a linearizable read, and the node waits until it has applied that
@@ -33,6 +33,7 @@ from kvorum_server.kv.group_view import GroupView, Slice, slices
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.framed_calls import UNREAD_SECONDS_MAX
 from kvorum_server.transport.status import Aborted, Status
 
 BUSY_RETRY_MS = 10_000
@@ -92,7 +93,7 @@ class BackupService:
             await context.abort(
                 Status.RESOURCE_EXHAUSTED,
                 "the backup was cancelled because the client has read nothing for "
-                f"{self._timeout_seconds:g} seconds",
+                f"{UNREAD_SECONDS_MAX:g} seconds",
             )
         except Exception as error:  # noqa: BLE001 - a bug or hardware fault stops the node
             self._fail(error)
@@ -152,7 +153,7 @@ class BackupService:
                 retry_after_ms=BUSY_RETRY_MS,
             )
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + self._timeout_seconds
+        deadline = loop.time() + self._config.snapshot_timeout_ticks * self._config.tick_ms / 1000
         while True:
             header, view = self._header(), self._view(parsed.group)
             if header is None:
@@ -183,12 +184,8 @@ class BackupService:
         """
         if error := self._recheck(context):
             await context.abort(status_of(error), error.message)
-        async with asyncio.timeout(self._timeout_seconds):
+        async with asyncio.timeout(UNREAD_SECONDS_MAX):
             await context.write(chunk.SerializeToString())
         # The write waits only for a slow client. A fast one would block the event loop until the
         # end of the backup.
         await asyncio.sleep(0)
-
-    @property
-    def _timeout_seconds(self) -> float:
-        return self._config.snapshot_timeout_ticks * self._config.tick_ms / 1000

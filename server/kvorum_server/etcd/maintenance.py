@@ -7,11 +7,13 @@ that stores the data of etcd clients.
 import asyncio
 import math
 from collections.abc import Callable
+from functools import partial
 
+from kvorum._cluster.status import cluster_status, has_leaders
 from kvorum_proto import cluster_pb2
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.clients.reclaim_service import ReclaimService
-from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
+from kvorum_server.etcd.context import Context, EtcdMethod, minor_version, unary, unimplemented
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.snapshot import serve_snapshot
 from kvorum_server.events import TransferRequested
@@ -71,6 +73,7 @@ class MaintenanceService:
         response = etcd.StatusResponse(
             header=header,
             version=self._node.config.etcd_api_version,
+            storageVersion=minor_version(self._node.config.etcd_api_version),
             dbSize=status.state_bytes,
             dbSizeInUse=status.storage_used_bytes,
             dbSizeQuota=status.storage_quota_bytes,
@@ -148,7 +151,14 @@ async def _remote_leader(context: Context) -> int:
     """Query all nodes to find the leader of the partition that stores the etcd API's keys. Return
     the leader's node id, or 0 if no leader is found.
     """
-    status = await context.client.cluster_status(timeout=min(context.timeout(), STATUS_SECONDS))
+    caller = context.client.caller
+    status = await cluster_status(
+        caller.environment.dial,
+        caller.dispatcher.addresses(),
+        min(context.timeout(), STATUS_SECONDS),
+        caller.dispatcher.cluster_id,
+        until=partial(has_leaders, [context.keyspace.group]),
+    )
     claims = [
         (replica.term, node.identity)
         for node in status.nodes

@@ -7,8 +7,9 @@ from typing import Final
 from kvorum._cluster.backup import stream_backup
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.wire.backup_file import SHA256_BYTES, etcd_padding
-from kvorum_server.etcd.context import Context
+from kvorum_server.etcd.context import Context, minor_version
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
+from kvorum_server.transport.framed_calls import UNREAD_SECONDS_MAX
 from kvorum_server.transport.status import Status
 
 BLOB_BYTES: Final = 32 << 10
@@ -53,17 +54,16 @@ class SnapshotStream:
 
     async def _send(self, blob: bytes, remaining_bytes: int) -> None:
         exchange, config = self._context.exchange, self._context.backend.config
-        seconds = config.snapshot_timeout_ticks * config.tick_ms / 1000
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(UNREAD_SECONDS_MAX):
                 await exchange.wait_for_capacity(len(blob))
         except TimeoutError:
-            reason = f"the client has not read the snapshot for {seconds:g} seconds; start it again"
+            reason = f"the snapshot was not read for {UNREAD_SECONDS_MAX:g} seconds; start it again"
             raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, reason)) from None
         response = etcd.SnapshotResponse(
             header=self._context.header(),
             remaining_bytes=remaining_bytes,
             blob=blob,
-            version=config.etcd_api_version,
+            version=minor_version(config.etcd_api_version),
         )
         exchange.post(response.SerializeToString())

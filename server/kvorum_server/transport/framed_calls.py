@@ -26,6 +26,12 @@ from kvorum_server.transport.tls_policy import PEER_SERVICE
 
 Handler: TypeAlias = Callable[[ServicerContext], Awaitable[None]]
 
+BACKUP_METHOD = "Cluster/Backup"
+UNREAD_SECONDS_MAX = 3600.0
+"""How long a backup may stay unread. A client reads one partition after another, so this must also
+cover the time to copy all other partitions.
+"""
+
 
 class FramedCall:
     """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call."""
@@ -112,13 +118,12 @@ class FrameServer:
         """Start serving a connection that uses kvorum's own frame protocol. `opening` is the first
         line that the client sent, which names the method. `rest` holds the bytes received after it.
         """
-        is_node = opening.method.startswith(PEER_SERVICE)
         is_complete = _is_complete(rest)
         if is_complete:
             connection.cancel_timeout()
         stream = Stream(
             frame_bytes_max=self._frame_bytes_max if is_complete else MESSAGE_BYTES_MAX,
-            unacknowledged_ms_max=UNACKNOWLEDGED_MS_MAX if is_node else SLOW_READER_MS_MAX,
+            unacknowledged_ms_max=_unacknowledged_ms_max(opening.method),
         )
         transport.set_protocol(stream)
         stream.connection_made(transport)
@@ -140,6 +145,10 @@ class FrameServer:
                 if error := self._authorize(opening.method, call.caller):
                     await call.abort(status_of(error), error.message)
                 await self._handle(stream, call, opening.method)
+                if opening.method == BACKUP_METHOD:
+                    # Closing would discard the chunks that a paused client has yet to receive.
+                    stream.end()
+                    await asyncio.wait((stream.lost,), timeout=UNREAD_SECONDS_MAX)
             await stream.leave()
         finally:
             await stream.close()
@@ -161,6 +170,12 @@ class FrameServer:
             await asyncio.wait((handling,))
         if not handling.cancelled():
             handling.result()
+
+
+def _unacknowledged_ms_max(method: str) -> int:
+    if method == BACKUP_METHOD:
+        return 0  # the system's default, which keeps a paused reader while its host responds
+    return UNACKNOWLEDGED_MS_MAX if method.startswith(PEER_SERVICE) else SLOW_READER_MS_MAX
 
 
 def _is_complete(frame: bytes) -> bool:

@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import AsyncIterator
 
-from kvorum._cluster.status import cluster_status, leader_of
+from kvorum._cluster.status import cluster_status, has_leaders, leader_of
 from kvorum_proto.cluster_pb2 import GroupStatus, StatusResponse
 from kvorum_proto.wire.stream import dial
 from kvorum_server.transport.context import ServicerContext
@@ -13,9 +13,12 @@ OLD, NEW = b"o" * 16, b"n" * 16
 
 
 @contextlib.asynccontextmanager
-async def node(cluster_id: bytes, identity: int, term: int) -> AsyncIterator[str]:
-    """Run a node that leads its only group in `term`, and yield its address."""
-    group = GroupStatus(group=1, role="leader", term=term)
+async def node(
+    cluster_id: bytes, identity: int, term: int, role: str = "leader"
+) -> AsyncIterator[str]:
+    """Run a node with `role` in a group of three voters, and yield its address."""
+    voters = [{"identity": voter, "role": "voter"} for voter in (1, 2, 3)]
+    group = GroupStatus(group=1, role=role, term=term, replicas=voters)
     status = StatusResponse(cluster_id=cluster_id, identity=identity, groups=[group])
 
     async def answer(context: ServicerContext) -> None:
@@ -39,3 +42,14 @@ async def test_nodes_of_other_cluster_are_reported_as_unreachable() -> None:
             assert endpoint == other
             assert "belongs to another cluster" in reason
             assert leader_of(1, status) == ours, "terms of the other cluster are ignored"
+
+
+async def test_leader_counts_only_if_a_majority_reports_its_term() -> None:
+    async with (
+        node(NEW, 1, term=2) as deposed,
+        node(NEW, 2, term=3) as leader,
+        node(NEW, 3, term=3, role="follower") as follower,
+    ):
+        for endpoints in ([deposed], [follower], [deposed, follower]):
+            assert not has_leaders([1], await cluster_status(dial, endpoints, 5.0))
+        assert has_leaders([1], await cluster_status(dial, [leader, follower], 5.0))

@@ -16,6 +16,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.wire.backup_file import ItemsBlock, LeasesBlock, checksum_of
+from kvorum_server.clients import backup_service
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import GroupView
@@ -182,7 +183,8 @@ async def test_backups_over_limit_return_busy() -> None:
     assert chunks(third)[-1].last
 
 
-async def test_stalled_client_is_aborted_and_view_is_closed() -> None:
+async def test_stalled_client_is_aborted_and_view_is_closed(monkeypatch) -> None:
+    monkeypatch.setattr(backup_service, "UNREAD_SECONDS_MAX", 0.05)
     node, context = Node(), Context()
     node.fill(3)
 
