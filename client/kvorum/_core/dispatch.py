@@ -80,6 +80,8 @@ class Dispatcher:
         self._balancer = Balancer(self.directory, balancing, jitter)
         self._jitter = jitter
         self.has_sessions = sessions
+        self.waits_for_space: Callable[[wire.Error], bool] = lambda _: True
+        """Decides whether a write is retried after a `DISK_FULL` error."""
         self.request_bytes_max = REQUEST_BYTES_MAX
         self._routes: dict[tuple[int, bool], Route] = {}
         self.pending = PendingCalls()
@@ -503,6 +505,11 @@ class Dispatcher:
                 # serve the request or lead.
                 self.directory.redirect(route, link, error, now)
                 self._retries.add(call, error, now)
+            case wire.DISK_FULL if isinstance(call, CommandCall) and not (
+                call.maybe_applied or self.waits_for_space(error)
+            ):
+                route.confirm(link, now)
+                self.pending.fail(call, from_wire(error))
             case wire.BUSY | wire.DISK_FULL | wire.WINDOW_EXCEEDED:
                 self._retries.add(call, error, now)
             case wire.TOO_STALE:

@@ -24,6 +24,7 @@ from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.origin import ORIGIN
+from kvorum_server.multigroup.storage_quota import QUOTA_EXCEEDED
 
 T = TypeVar("T")
 
@@ -97,6 +98,8 @@ class NodeClient(AsyncClient):
         super().__init__(address, tracing=False)
         assert isinstance(self._caller, ForwardingCaller)
         self.caller = self._caller
+        # A leader with a full disk may hand over its leadership, but one over its quota does not.
+        self.caller.dispatcher.waits_for_space = lambda error: QUOTA_EXCEEDED not in error.message
         self.local = self.caller.local = open_local(self.caller, lambda: self.user)
         self.user = user
         """The user on whose behalf this client sends requests. Each new connection authenticates as

@@ -21,6 +21,9 @@ FLUSH_MS = 500
 disk. A node near its quota flushes early, because only the size of the files can be measured.
 """
 
+QUOTA_EXCEEDED = "storage quota exceeded"
+"""The start of the error message in every release. A full disk has the same error code."""
+
 
 class StorageQuota:
     """Tracks whether the files of `engine` have reached the option ``storage_quota_bytes``."""
@@ -54,7 +57,7 @@ class StorageQuota:
         resume_bytes = self._quota_bytes * RESUME_PERCENT // 100
         if size.file_bytes >= (resume_bytes if self.is_exceeded else self._quota_bytes):
             self.rejection = (
-                f"storage quota exceeded: node {self._name} stores {size.file_bytes:,} bytes, "
+                f"{QUOTA_EXCEEDED}: node {self._name} stores {size.file_bytes:,} bytes, "
                 f"storage_quota_bytes is {self._quota_bytes:,}, and writes resume below "
                 f"{resume_bytes:,}; delete keys and run 'kvorum compact --keep 1 --reclaim', or "
                 "raise the quota"

@@ -13,6 +13,7 @@ import pytest
 from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_proto import store_pb2
+from kvorum_proto.command_pb2 import DISK_FULL
 from kvorum_server.config import KIB, MIB
 from kvorum_server.gateway.statuses import NO_SPACE
 from tests.kit.cluster import eventually
@@ -89,6 +90,19 @@ async def test_every_api_reports_the_quota_and_the_node_stays_ready(tmp_path: Pa
         metrics = await (await http.get("/metrics")).text()
         assert "kvorum_storage_quota_exceeded 1.0" in metrics
         assert f"kvorum_storage_quota_bytes {QUOTA_BYTES}.0" in metrics
+
+
+async def test_node_does_not_retry_a_put_over_the_quota(tmp_path: Path) -> None:
+    async with (
+        serving(tmp_path, storage_quota_bytes=QUOTA_BYTES) as served,
+        aiohttp.ClientSession(f"http://{served.node.config.listen}") as http,
+    ):
+        await served.kv.put("large", LARGE)
+        await wait_for_quota(served, exceeded=True)
+        assert (await failure(served.etcd.Put(pb.PutRequest(key=b"k"))))[1] == NO_SPACE.message
+        assert (await http.put("/v1/kv/k", data=b"v")).status == 507
+        # Each put is tried at the local replica, and then forwarded to the leader once.
+        assert 2 <= served.node._instruments.refusals[DISK_FULL] <= 4
 
 
 async def test_writes_resume_after_a_compaction_without_reclaim(tmp_path: Path) -> None:
