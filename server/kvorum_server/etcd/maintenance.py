@@ -70,12 +70,13 @@ class MaintenanceService:
 
     async def _status(self, context: Context, request: etcd.StatusRequest) -> etcd.StatusResponse:
         status, header = self._node_status(), context.header()
+        unflushed_bytes = self._node.engine.data_size().unflushed_bytes
         response = etcd.StatusResponse(
             header=header,
             version=self._node.config.etcd_api_version,
             storageVersion=minor_version(self._node.config.etcd_api_version),
-            dbSize=status.state_bytes,
-            dbSizeInUse=status.storage_used_bytes,
+            dbSize=status.state_bytes + unflushed_bytes,
+            dbSizeInUse=status.storage_used_bytes + unflushed_bytes,
             dbSizeQuota=status.storage_quota_bytes,
             raftTerm=header.raft_term,
             errors=status.alarms,

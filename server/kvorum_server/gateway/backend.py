@@ -36,6 +36,7 @@ from kvorum_server.gateway.requests import DEFAULT_SECONDS
 from kvorum_server.gateway.subscription import EventEncoder, Subscriber, Subscription
 from kvorum_server.gateway.user_clients import UserClients, key_of
 from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.storage.engine import Engine
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.http2.stepper import Pending
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -53,6 +54,7 @@ class LocalNode(Protocol):
     """The parts of ``NodeCore`` that the APIs use."""
 
     config: Config
+    engine: Engine
     manager: ReplicaManager
     clients: ClientStreams
     sessions: RequestStreams

@@ -1,5 +1,7 @@
 """etcd's Cluster and Maintenance services on one node. tests/etcd/test_etcdctl.py uses several."""
 
+import os
+
 import grpc.aio
 import pytest
 
@@ -33,6 +35,15 @@ async def test_member_list_and_status_describe_the_node(tmp_path):
         )
         assert status.raftIndex >= status.raftAppliedIndex > 0
         assert status.dbSize > 0
+
+
+async def test_status_reports_the_data_size_before_and_after_a_flush(tmp_path):
+    async with serving(tmp_path) as served:
+        await served.kv.put("a", os.urandom(200_000))
+        for _ in range(2):
+            status = await served.etcd.Status(pb.StatusRequest())
+            assert 200_000 < status.dbSizeInUse <= status.dbSize < 250_000
+            served.node.core.engine.flush()
 
 
 async def test_invalid_member_changes_are_rejected(tmp_path):
