@@ -175,6 +175,7 @@ class Attempt:
         self.in_transaction = False
         self.budget = Budget(model.range_keys_max, model.page_keys_max)
         self.sweeps = model.level >= 6
+        self.step_keys = model.range_keys_max
         self.swept: list[bytes] = []
         """The keys of large deletes. They count as absent, but their events come last."""
 
@@ -182,10 +183,14 @@ class Attempt:
         """Return the keys that the next operation sees."""
         return {key: one for key, one in self.state.items() if key not in self.swept}
 
-    def sweep(self, keys: list[bytes]) -> None:
+    def sweep(self, keys: list[bytes], *, has_own_budget: bool = False) -> None:
         """Delete `keys` atomically. Tests never reach the limit, which is 100 times the budget."""
-        now, later = keys[: self.budget.keys], keys[self.budget.keys :]
-        self.budget.keys -= len(now)
+        count = self.step_keys if has_own_budget else self.budget.keys
+        now, later = keys[:count], keys[count:]
+        if has_own_budget:
+            self.step_keys -= len(now)
+        else:
+            self.budget.keys -= len(now)
         self.swept += later
         for key in now:
             self.remove(key)
@@ -333,7 +338,7 @@ class Attempt:
             one for one in sorted(self.visible()) if contains(delete.key, delete.range_end, one)
         ]
         if self.sweeps and delete.atomic and delete.range_end and not delete.previous:
-            self.sweep(keys)
+            self.sweep(keys, has_own_budget=self.model.level >= 7)
             result.delete_range.deleted = len(keys)
             result.delete_range.revision = self.revision()
             return
@@ -431,7 +436,7 @@ class Attempt:
             raise Refused(ErrorCode.RANGE_TOO_LARGE)
         keys = len(keys_of(revoke.lease, self.state))
         result.lease_revoke.deleted = self.end(revoke.lease)
-        result.lease_revoke.ending = result.lease_revoke.deleted < keys
+        result.lease_revoke.ending = not self.in_transaction and result.lease_revoke.deleted < keys
         result.lease_revoke.revision = self.revision()
 
     def end(self, identity: int) -> int:
@@ -443,6 +448,8 @@ class Attempt:
         lease = self.leases[identity]
         deadline = min(lease.deadline, self.model.stamp)
         self.leases[identity] = replace(lease, deadline=deadline, ending=True)
+        self.budget.keys -= sum(key in self.swept for key in doomed)
+        doomed = [key for key in doomed if key not in self.swept]
         self.sweep(doomed)
         self.forget_leases()
         return len(doomed)

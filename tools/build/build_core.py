@@ -39,7 +39,7 @@ MODULES = (
     *("kv/intents", "kv/lease", "kv/locks", "kv/machine", "kv/mvcc", "kv/operations"),
     *("kv/large_values", "kv/queries", "kv/request_ids", "kv/scan", "kv/session"),
     *("kv/lock_queue", "kv/owners", "kv/rows", "kv/sweep", "kv/timeline", "kv/transaction"),
-    *("kv/txn", "kv/counts"),
+    *("kv/txn", "kv/counts", "kv/prefetched_rows"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/time_slice", "storage/wal", "kv/prefetch", "replica/read_ahead"),
     *("replica/catch_up", "gateway/local_commits"),

@@ -177,6 +177,7 @@ class Lease:
                     renewal = caller.start_urgent(route, renewing, LEASE_KEEP_ALIVE, None)
                     (ttl_ms,) = await caller.finish(renewal)
                     is_granted = ttl_ms > 0
+            since = await leases.renew_if_late(group, self._id, ttl=self.ttl, since=since)
         finally:
             if not self._is_open:
                 leases.revoke(group, self._id)

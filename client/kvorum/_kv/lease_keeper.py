@@ -82,6 +82,23 @@ class LeaseKeeper:
         """
         return self.caller.environment.clock()
 
+    async def renew_if_late(self, group: int, lease: int, *, ttl: float, since: float) -> float:
+        """Renew `lease` if its grant, sent at `since`, took much of `ttl`, as it can behind a large
+        delete. Return the time from which `ttl` counts.
+        """
+        caller, now = self.caller, self.now()
+        if now - since < ttl / 2:
+            return since
+        batch, route = CommandBatch(), caller.dispatcher.route(group)
+        batch.submissions.add().lease_keep_alive.leases.append(lease)
+        timeout = min(ttl, caller.seconds(None))
+        try:
+            renewal = caller.start_urgent(route, batch, LEASE_KEEP_ALIVE, timeout)
+            (ttl_ms,) = await caller.finish(renewal)
+        except KvorumError:
+            return since
+        return now if ttl_ms else since
+
     def keep(
         self, group: int, lease: int, *, ttl: float, since: float, ended: Callable[[str], None]
     ) -> KeptAliveLease:

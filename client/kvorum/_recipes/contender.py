@@ -129,6 +129,7 @@ async def contend(
     since = leases.now()
     try:
         response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
+        since = await leases.renew_if_late(group, lease, ttl=ttl_ms / 1000, since=since)
     except BaseException as error:
         # The lease may have been granted. If the revocation fails too, it expires after its TTL.
         leases.revoke(group, lease)

@@ -139,6 +139,12 @@ class Keyspace:
         return 0 if replica is None else replica.machine.status().revision
 
     @property
+    def may_be_sweeping(self) -> bool:
+        """Whether a large delete may be in progress. A node without a replica cannot know."""
+        replica = self._manager.replicas.get(self.group)
+        return replica is None or bool(replica.machine.unfinished)
+
+    @property
     def has_leader(self) -> bool:
         """Whether this node's replica is in contact with its leader."""
         return has_leader_contact(self._manager, self.group)

@@ -5,8 +5,10 @@ partition.
 """
 
 import asyncio
+import contextlib
 import math
 
+from kvorum import KvorumError
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
@@ -44,7 +46,14 @@ class LeaseService:
         if ttl * 1000 > self._config.lease_ttl_ms_max:
             raise EtcdError(LEASE_TTL_TOO_LARGE)
         command = batch_of(lease_grant=wire.LeaseGrant(lease=request.ID, ttl_ms=ttl * 1000))
+        loop = asyncio.get_running_loop()
+        sent_at = loop.time()
         result = (await context.command(command)).lease_grant
+        if loop.time() - sent_at > ttl / 3:
+            # etcd's clients count the TTL from the response, but it runs from the grant's entry.
+            renewal = batch_of(lease_keep_alive={"leases": [result.lease]})
+            with contextlib.suppress(KvorumError):  # the grant has succeeded
+                await context.command(renewal, is_idempotent=True)
         return etcd.LeaseGrantResponse(header=context.header(), ID=result.lease, TTL=ttl)
 
     async def revoke(

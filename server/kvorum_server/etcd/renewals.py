@@ -10,9 +10,12 @@ from kvorum_server.transport.http2.stepper import Pending
 COLLECT_SECONDS_MAX = 0.01
 """How long renewals wait for the user's previous command, to share the next one."""
 
+SPLIT_SECONDS = 0.25
+"""How long a combined command may wait behind a sweep before each stream sends its own."""
+
 
 class Renewal(Pending):
-    """The leases that one stream renews, and then their TTLs or the error."""
+    """The leases of one stream, and then their TTLs or the error. With neither, it must retry."""
 
     def __init__(self, leases: list[int]) -> None:
         super().__init__()
@@ -44,11 +47,9 @@ class Renewals:
         self._open[key].append(renewal)
         self._sizes[key] = size
         await renewal
-        if isinstance(renewal.error, PermissionDenied):  # the cause may be another stream's lease
-            return await _renew(context, leases)
         if renewal.error is not None:
             raise renewal.error
-        return renewal.ttls_ms
+        return renewal.ttls_ms or await _renew(context, leases)
 
     async def _send(self, key: object, context: Context, renewals: list[Renewal]) -> None:
         if key in self._in_flight:
@@ -59,7 +60,9 @@ class Renewals:
         ttls_ms: list[int] = []
         error: KvorumError | None = None
         try:
-            ttls_ms = await _renew(context, [lease for one in renewals for lease in one.leases])
+            ttls_ms = await _renew_together(context, renewals)
+        except PermissionDenied:
+            pass  # the cause may be one stream's lease
         except KvorumError as failure:
             error = failure
         done.set_result(None)
@@ -70,6 +73,23 @@ class Renewals:
             end = start + len(renewal.leases)
             renewal.ttls_ms, renewal.error, start = ttls_ms[start:end], error, end
             renewal.complete()
+
+
+async def _renew_together(context: Context, renewals: list[Renewal]) -> list[int]:
+    """Return the TTLs of all leases, or none if one stream's lease may be delaying the others."""
+    if len(renewals) == 1:
+        return await _renew(context, renewals[0].leases)
+    task = asyncio.create_task(_renew(context, [lease for one in renewals for lease in one.leases]))
+    try:
+        while True:
+            await asyncio.wait([task], timeout=SPLIT_SECONDS)
+            if task.done():
+                return task.result()
+            # During a sweep, the leader responds only if it can predict the result of every lease.
+            if context.keyspace.may_be_sweeping:
+                return []
+    finally:
+        task.cancel()
 
 
 async def _renew(context: Context, leases: list[int]) -> list[int]:

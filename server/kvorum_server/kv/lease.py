@@ -33,6 +33,9 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
+ID_OFFSET_BITS = 42
+"""The position of the partition's number in a generated lease id."""
+
 HEAP_POPS_MAX = 4096
 """The maximum number of deadline heap entries that one search for expired leases examines."""
 
@@ -89,7 +92,7 @@ def id_offset_of(group: int, level: int) -> int:
     # A client sends a revocation to all partitions, so two unrelated leases with the same id would
     # both be revoked. The offset is small enough for ids to stay below 2**53, which JSON parsers
     # represent exactly.
-    return (group - 1) % 1024 << 42 if level >= DISTINCT_IDS_LEVEL else 0
+    return (group - 1) % 1024 << ID_OFFSET_BITS if level >= DISTINCT_IDS_LEVEL else 0
 
 
 class LeaseTable:
@@ -121,11 +124,13 @@ class LeaseTable:
         "_leases_max",
         "_next_identity",
         "_overlay",
+        "_postponed",
         "_prefix",
         "_space",
         "_undo",
         "_undo_keys",
         "owners",
+        "stalled_until",
         "stamp",
         "user",
         "user_leases_max",
@@ -153,6 +158,10 @@ class LeaseTable:
 
         The limit is copied from that command.
         """
+        self.stalled_until = 0
+        """On the leader: the last log time at which a sweep delayed the following entries."""
+        self._postponed: dict[int, int] = {}
+        """The earliest expiry of each lease whose grant was delayed. Only ``due`` uses it."""
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
@@ -260,6 +269,9 @@ class LeaseTable:
             identity = self._choose()
         deadline = self.stamp + ttl_ms
         self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, 0, self.user))
+        if self.stamp < self.stalled_until:
+            # The client could not renew the lease while it waited for this response.
+            self._postponed[identity] = self.stalled_until + ttl_ms
         return identity
 
     def _choose(self) -> int:
@@ -381,13 +393,19 @@ class LeaseTable:
                 break
             _, identity = heappop(heap)
             lease = self._leases.get(identity)
-            if lease is not None and lease.deadline > log_time:
-                heappush(heap, (lease.deadline, identity))
-            elif lease is not None:
-                found[identity] = lease.deadline
+            if lease is None:
+                continue
+            due_at = self._due_at(identity, lease)
+            if due_at > log_time:
+                heappush(heap, (due_at, identity))
+            else:
+                found[identity] = due_at
         for identity, deadline in found.items():
             heappush(heap, (deadline, identity))
         return list(found)
+
+    def _due_at(self, identity: int, lease: LeaseState) -> int:
+        return max(lease.deadline, self._postponed.get(identity, 0))
 
     # --- Internals ---
 
@@ -411,13 +429,14 @@ class LeaseTable:
         self.owners.move(
             identity, 0 if before is None else before.owner, 0 if lease is None else lease.owner
         )
+        was_postponed = (lease is None or lease.is_ending) and self._postponed.pop(identity, 0) > 0
         if lease is None:
             self._leases.pop(identity, None)
         else:
             self._leases[identity] = lease
             # A renewal does not update the heap, so a heap entry may be earlier than its lease's
             # deadline. The method `due` corrects such an entry when it pops it.
-            if before is None or lease.deadline < before.deadline:
+            if before is None or was_postponed or lease.deadline < before.deadline:
                 heappush(self._heap, (lease.deadline, identity))
         # Entries of deleted leases and duplicate entries accumulate. Drop them once they make up
         # more than half of the heap.
@@ -476,7 +495,7 @@ class LeaseTable:
         for deadline, identity in self._heap:
             heap_deadlines[identity] = min(deadline, heap_deadlines.get(identity, deadline))
         for identity, lease in self._leases.items():
-            assert heap_deadlines[identity] <= lease.deadline, (
+            assert heap_deadlines[identity] <= self._due_at(identity, lease), (
                 "a heap entry is later than the deadline"
             )
             assert lease.keys or not (lease.is_ending or lease.is_private), (

@@ -34,6 +34,7 @@ from kvorum_proto.levels import (
     FEATURE_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
+    SWEEP_BUDGET_LEVEL,
     SWEEP_LEVEL,
     USER_LIMITS_LEVEL,
     USERS_LEVEL,
@@ -148,7 +149,6 @@ class KvMachine:
         self._format = meta.format
         self._leases = LeaseTable(space, overlay, config)
         cache = RowCache(config.row_cache_bytes) if cache is None else cache
-        self._prefetcher = Prefetcher(group, space, overlay, cache, self._leases, config)
         self._versions = Versions(
             space,
             overlay,
@@ -157,6 +157,7 @@ class KvMachine:
             compacted_revision=meta.compacted_revision,
             cache=cache,
         )
+        self._prefetcher = Prefetcher(group, self._versions, overlay, cache, self._leases, config)
         history, engine = History(space), overlay.engine
         self.changes = Changes(self._versions, history, engine)
         locks = LockTable()
@@ -252,7 +253,7 @@ class KvMachine:
     # --- Apply ---
 
     def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
-        """Return a prefetch for `requests`, or None if they read too few rows to need one."""
+        """Return a prefetch for `requests`, or None if their reads are few or fast."""
         return self._prefetcher.start(requests)
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
@@ -292,7 +293,7 @@ class KvMachine:
 
     def forecast(self) -> RenewalForecast:
         """Return a forecast for the entries that follow the last applied one."""
-        return RenewalForecast(self._leases)
+        return RenewalForecast(self._leases, self._index)
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
         """Run the client commands `submissions` of the log entry `entry`, and return their encoded
@@ -308,6 +309,7 @@ class KvMachine:
             entry.payload, entry.level, versions.revision, versions.compacted_revision
         )
         self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
+        self._sweep.has_own_budget = entry.level >= SWEEP_BUDGET_LEVEL
         supports_users = entry.level >= USERS_LEVEL
         if self._transactions.queue:
             self._transactions.queue.prune(entry.stamp)
@@ -572,6 +574,8 @@ class KvMachine:
             revision = versions.revision
         if revision is not None:
             due.append(Submission(compact=Compact(revision=revision)))
+        if self.unfinished:
+            self._leases.stalled_until = log_time
         leases = self._leases.due(log_time)
         if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))

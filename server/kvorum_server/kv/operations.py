@@ -27,7 +27,7 @@ from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
 from kvorum_server.kv.rejection import Rejection, duplicate_key
 from kvorum_server.kv.scan import Budget, Page
-from kvorum_server.kv.sweep import Sweep, too_large
+from kvorum_server.kv.sweep import Sweep, spend_old_bytes, too_large
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
@@ -241,7 +241,7 @@ class Operations:
             )
         response = result.lease_revoke
         response.deleted = self._end_lease(revoke.lease, lease.keys, budget, whole=whole)
-        response.ending = response.deleted < lease.keys
+        response.ending = not whole and response.deleted < lease.keys
         response.revision = self._versions.revision_so_far
 
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
@@ -268,20 +268,28 @@ class Operations:
         key. Return the number. Locked keys are skipped, or with `whole` raise LOCKED before any
         deletion.
         """
-        if budget.keys_left < count <= budget.sweep_keys_left:
-            return self._sweep.end_lease(identity, count, budget)
+        sweep = self._sweep
+        # A few old large values can exceed the bytes of one step too.
+        may_need_steps = budget.keys_left < count or (sweep.has_own_budget and not whole)
+        if may_need_steps and count <= budget.sweep_keys_left:
+            return sweep.end_lease(identity, count, budget)
         keys = self._leases.keys(identity, budget.keys_left)
         if self._locks.held:
             free = list(filter(self._locks.may_write, keys))
             if whole and len(free) < len(keys):
                 raise locked()
             keys = free
+        budget.keys_left -= len(keys)
+        if sweep.pending:
+            keys = [key for key in keys if not sweep.covers(key)]
         for key in keys:
             self.check_written(key)
         self._leases.end(identity)
         for key in keys:
+            before = self._versions.superseded_bytes
             self._versions.delete(key)
-        budget.keys_left -= len(keys)
+            if whole and sweep.has_own_budget:  # a rejection rolls the txn back
+                spend_old_bytes(budget, self._versions.superseded_bytes - before)
         return len(keys)
 
     # --- Reading inside a transaction ---

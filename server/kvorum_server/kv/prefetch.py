@@ -1,34 +1,38 @@
 """Reads the rows that commands or queries will need before they run.
 
-An entry or a txn runs in one piece, so its disk reads cannot be spread over turns. A prefetch finds
-the keys first: it takes them from the requests, and scans ranges and leases in time slices. Threads
-then read the current rows that are not cached, and after that the large values.
+An entry or a txn runs in one piece, so its disk reads cannot be spread over turns. A prefetch can
+pause. It follows each request on the state before the entry: it evaluates the compares, takes one
+branch, and stops at the limits of the request's ``Budget``.
 
 A prefetch changes nothing. A row that it misses or skips is read on the event loop instead.
 """
 
-from collections import deque
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Final
 
-from kvorum_proto.command_pb2 import Operation, Query, Submission, TransactionPart, Txn
-from kvorum_server.config import MIB, Config
-from kvorum_server.kv.cache import RowCache
-from kvorum_server.kv.large_values import (
-    LARGE_VERSION_BYTES,
-    SUMMARY_BYTES,
-    has_value_row,
-    is_reference,
-    value_bytes,
-    value_key,
+from kvorum_proto.command_pb2 import (
+    Compare,
+    DeleteRange,
+    Operation,
+    Query,
+    Range,
+    Submission,
+    TransactionPart,
+    Txn,
 )
+from kvorum_server.config import Config
+from kvorum_server.kv.cache import RowCache
+from kvorum_server.kv.large_values import SUMMARY_BYTES
 from kvorum_server.kv.lease import LeaseTable
-from kvorum_server.kv.mvcc import NOT_CACHED
-from kvorum_server.kv.rows import EVENT_KEY, LEASE_ID, POINTER, REVISION, REVISION_MAX, HistoryKind
-from kvorum_server.kv.sweep import key_weight, sweep_keys_max
+from kvorum_server.kv.mvcc import Versions
+from kvorum_server.kv.prefetched_rows import HEAD, ROW, VALUE, PrefetchedRows, is_old_large
+from kvorum_server.kv.rows import EVENT_KEY, POINTER, REVISION, REVISION_MAX, HistoryKind
+from kvorum_server.kv.scan import Budget
+from kvorum_server.kv.sweep import DELETE_STEP_BYTES, OLD_BYTES_MAX, key_weight, sweep_keys_max
+from kvorum_server.kv.txn import holds_for, target_of
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
-    PREFIX_BYTES,
     Table,
     escape,
     is_single_key,
@@ -43,321 +47,337 @@ COMMANDS_PER_READ: Final = 256
 """For this many of ``apply_commands_max``, one disk read may stay on the event loop: 16 by default.
 """
 
-ROUND_KEYS: Final = 128
-"""The number of rows that threads read at a time."""
+READ_SECONDS: Final = 0.001
+"""The time that each of these reads may take."""
 
-HELD_BYTES_MAX: Final = 32 * MIB
-"""A prefetch ends early when it holds this much."""
+SAMPLE_STRIDE: Final = 7
+"""One in this many puts is timed. The number is prime, so that it rarely matches a pattern."""
 
-Wanted = tuple[bytes, bool]
-"""A row key, and whether the request needs the value if that is stored apart."""
-
-
-class Scan:
-    """The first `rows_max` rows of [start, end): current rows, a lease's keys, or history."""
-
-    __slots__ = (
-        "bytes_left",
-        "end",
-        "found",
-        "needs_values",
-        "reverse",
-        "rows",
-        "rows_left",
-        "start",
-        "warm_left",
-    )
-
-    def __init__(self, start: bytes, end: bytes, rows_max: int) -> None:
-        self.start = start
-        self.end = end
-        self.rows_left = rows_max
-        self.bytes_left = HELD_BYTES_MAX
-        self.warm_left = 0
-        """The weight of further rows to read, only so that the engine caches them."""
-        self.needs_values = False
-        self.reverse = False
-        self.rows: Iterator[tuple[bytes, bytes]] | None = None
-        self.found: list[tuple[bytes, bytes]] = []
+UNBOUNDED: Final = 1 << 30
 
 
 class Prefetcher:
-    """Finds the keys and ranges in the requests of one replica."""
+    """Decides which requests of one replica need a prefetch."""
 
     def __init__(
         self,
         group: GroupId,
-        space: int,
+        versions: Versions,
         overlay: Overlay,
         cache: RowCache,
         leases: LeaseTable,
         config: Config,
     ) -> None:
-        self.group = group
-        self.space = space
-        self.overlay = overlay
-        self.cache = cache
-        self.current_prefix = table_prefix(space, Table.CURRENT)
-        self.blocking_reads_max = config.apply_commands_max // COMMANDS_PER_READ
+        self._group = group
+        self._versions = versions
+        self._overlay = overlay
+        self._cache = cache
         self._leases = leases
         self._config = config
-        self._keys: dict[bytes, bool] = {}
-        """Whether the value of each key is needed."""
-        self._scans: list[Scan] = []
+        self._blocking_max = config.apply_commands_max // COMMANDS_PER_READ
 
     def start(self, requests: Sequence[Submission | Query]) -> "Prefetch | None":
-        """Return a prefetch for `requests`, or None if they read too few rows to need one."""
+        """Return a prefetch for `requests`, or None if their reads are few or fast."""
+        puts: list[Submission] = []
+        others: list[Submission | Query] = []
+        keys, blocking_max, space = 0, self._blocking_max, self._versions.space
         for request in requests:
-            if isinstance(request, Query):
-                self._add_query(request)
+            if isinstance(request, Submission) and request.HasField("put"):
+                puts.append(request)
             else:
-                self._add_command(request)
-        keys, scans = self._keys, self._scans
-        self._keys, self._scans = {}, []
-        rows = len(keys)
-        for scan in scans:
-            rows += scan.rows_left
-        if rows <= self.blocking_reads_max:
+                others.append(request)
+                if keys <= blocking_max:
+                    keys += self._keys_max(request)
+        if len(puts) > blocking_max and self._are_fast(puts):
+            puts = []
+        if keys + len(puts) <= blocking_max:
             return None
-        prefetch = Prefetch(self, scans)
-        for key, needs_value in keys.items():
-            prefetch.add(self.current_prefix + escape(key), needs_value)
-        return prefetch
+        rows = PrefetchedRows(self._group, space, self._overlay, self._cache, blocking_max)
+        return Prefetch(rows, DryRun(rows, space, self._leases, self._config).run([*puts, *others]))
 
-    def _add_key(self, key: bytes, needs_value: bool) -> None:
-        if needs_value or key not in self._keys:
-            self._keys[key] = needs_value
+    def _are_fast(self, puts: list[Submission]) -> bool:
+        """Read a sample of the keys into the row cache, and return whether that was fast."""
+        versions, clock = self._versions, self._overlay.engine.clock
+        deadline = clock() + self._blocking_max * READ_SECONDS / SAMPLE_STRIDE
+        for command in puts[::SAMPLE_STRIDE]:
+            put = command.put
+            needs_value = put.previous or put.ignore_value
+            version = versions.get(put.key) if needs_value else versions.head(put.key)
+            if clock() > deadline or (version is not None and is_old_large(version)):
+                return False
+        return True
 
-    def _add_query(self, query: Query) -> None:
-        if query.HasField("get"):
-            self._add_key(query.get.key, True)
-        elif query.HasField("txn"):
-            self._add_txn(query.txn)
-        elif query.HasField("validate"):
-            self._add_part(query.validate.part)
+    def _keys_max(self, request: Submission | Query | Operation) -> int:
+        """Return an upper bound of the keys that `request` reads."""
+        arm = _arm_of(request)
+        if arm in ("put", "delete", "increment", "get"):
+            return 1
+        if arm in ("range", "delete_range"):
+            span = getattr(request, arm)
+            return 1 if is_single_key(span.key, span.range_end) else UNBOUNDED
+        if arm == "txn":
+            txn = request.txn
+            keys = sum(UNBOUNDED if one.range_end else 1 for one in txn.compares[:])
+            return keys + sum(self._keys_max(one) for one in txn.success[:] + txn.failure[:])
+        if arm in ("prepare", "decide", "validate"):
+            part = getattr(request, arm).part
+            return UNBOUNDED if part.scans else len(part.reads) + len(part.writes)
+        if arm == "lease_revoke":
+            lease = self._leases.find(getattr(request, arm).lease)
+            return 0 if lease is None else lease.keys
+        return UNBOUNDED if arm == "lease_expire" else 0
 
-    def _add_command(self, command: Submission) -> None:
-        arm = command.WhichOneof("command")
-        if arm == "prepare":
-            self._add_part(command.prepare.part)
-        elif arm == "decide":
-            self._add_part(command.decide.part)
-        elif arm == "lease_expire":
-            for lease in command.lease_expire.leases:
-                self._add_lease(lease)
-        else:
-            self._add_step(command, arm)
 
-    def _add_step(self, step: Submission | Operation, arm: str | None) -> None:
+def _arm_of(request: Submission | Query | Operation) -> str:
+    if isinstance(request, Submission):
+        return request.WhichOneof("command") or ""
+    if isinstance(request, Operation):
+        return request.WhichOneof("operation") or ""
+    arm = request.WhichOneof("query") or ""
+    return "" if arm == "range" else arm  # a range query can pause
+
+
+class DryRun:
+    """Makes the reads of requests. Its generators yield to continue in a later turn."""
+
+    def __init__(
+        self, rows: PrefetchedRows, space: int, leases: LeaseTable, config: Config
+    ) -> None:
+        self._rows = rows
+        self._space = space
+        self._prefix = table_prefix(space, Table.CURRENT)
+        self._leases = leases
+        self._config = config
+        self._held_max = config.range_keys_max
+        self._budget = Budget(config)
+        self._compared_left = 0
+        self._holds = True
+        """The result of the last compare."""
+        self._deleted: set[tuple[bytes, bytes]] = set()
+
+    def run(self, requests: list[Submission | Query]) -> Iterator[None]:
+        """Read the rows of `requests`. Named keys come first, so that they share rounds."""
+        rest = [request for request in requests if not self._want_named(request)]
+        yield from self._rows.fetch()
+        sweep_keys = sweep_keys_max(self._config)
+        for one in rest:
+            self._budget, self._compared_left = Budget(self._config, sweep_keys), sweep_keys
+            yield from self._follow(one)
+        yield from self._rows.fetch()
+
+    def _want(self, key: bytes, needs_value: bool) -> None:
+        self._rows.want(self._prefix + escape(key), VALUE if needs_value else HEAD)
+
+    def _want_named(self, request: Submission | Query | Operation) -> bool:
+        """Add the single keys that `request` reads first. Return whether it reads no others."""
+        arm = _arm_of(request)
+        if not arm:
+            return True
+        body = getattr(request, arm)
         if arm == "put":
-            put = step.put
-            self._add_key(put.key, put.previous or put.ignore_value)
-        elif arm == "delete":
-            self._add_key(step.delete.key, step.delete.previous)
-        elif arm == "increment":
-            self._add_key(step.increment.key, True)
-        elif arm == "delete_range":
-            delete = step.delete_range
-            is_whole = delete.atomic and not delete.previous
-            self._add_range(delete.key, delete.range_end, delete.previous, is_whole)
-        elif arm == "txn":
-            self._add_txn(step.txn)
-        elif arm == "lease_revoke":
-            self._add_lease(step.lease_revoke.lease)
+            self._want(body.key, body.previous or body.ignore_value)
+        elif arm in ("get", "increment"):
+            self._want(body.key, True)
+        elif arm == "delete" or (arm == "delete_range" and not body.range_end):
+            self._want(body.key, body.previous)
+        elif arm == "range" and is_single_key(body.key, body.range_end):
+            self._want(body.key, not (body.keys_only or body.count_only))
+            return not 0 < body.revision < REVISION_MAX
+        else:
+            for compare in body.compares[:] if arm == "txn" else []:
+                if not compare.range_end:
+                    self._want(compare.key, compare.HasField("value"))
+            return False
+        return True
 
-    def _add_txn(self, txn: Txn) -> None:
+    def _follow(self, request: Submission | Query | Operation) -> Iterator[None]:
+        arm = _arm_of(request)
+        body = getattr(request, arm)
+        if arm == "txn":
+            return self._txn(body)
+        if arm == "range":
+            is_get = is_single_key(body.key, body.range_end)
+            return self._past_version(body) if is_get else self._range(body)
+        if arm == "delete_range":
+            return self._delete_range(body)
+        if arm in ("lease_revoke", "lease_expire"):
+            return self._end_leases([body.lease] if arm == "lease_revoke" else body.leases[:])
+        return self._part(body.part) if arm in ("prepare", "decide", "validate") else iter(())
+
+    def _txn(self, txn: Txn) -> Iterator[None]:
+        self._holds = True
         for compare in txn.compares[:]:
-            scan = self._add_range(compare.key, compare.range_end, compare.HasField("value"), True)
-            if scan is not None and scan.needs_values:
-                # Unlike a range read, a compare does not stop after one page.
-                scan.rows_left, scan.bytes_left = scan.warm_left, HELD_BYTES_MAX
-                scan.warm_left = 0
-        self._add_operations(txn.success[:])
-        self._add_operations(txn.failure[:])
+            target = target_of(compare)
+            if not target:
+                return
+            if compare.range_end:
+                yield from self._compare_range(compare, target)
+            else:
+                version = self._rows.version(self._prefix + escape(compare.key))
+                self._holds = holds_for(compare, target, version)
+            if self._compared_left < 0:
+                return
+            if not self._holds:
+                break
+        branch = txn.success[:] if self._holds else txn.failure[:]
+        rest = [one for one in branch if not self._want_named(one)]
+        for operation in rest:
+            if operation.HasField("txn"):
+                yield from self._rows.fetch()
+            yield from self._follow(operation)
 
-    def _add_part(self, part: TransactionPart) -> None:
-        for read in part.reads[:]:
-            self._add_key(read.key, False)
-        for scan in part.scans[:]:
-            self._add_range(scan.key, scan.range_end, False)
-        self._add_operations(part.writes[:])
+    def _bounds(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
+        return table_range(self._space, Table.CURRENT, key, range_end)
 
-    def _add_operations(self, operations: list[Operation]) -> None:
-        for operation in operations:
-            arm = operation.WhichOneof("operation")
-            if arm != "range":
-                self._add_step(operation, arm)
+    def _compare_range(self, compare: Compare, target: str) -> Iterator[None]:
+        self._holds = holds_for(compare, target, None)
+        bounds = self._bounds(compare.key, compare.range_end)
+        for version in self._rows.scan(bounds, VALUE if target == "value" else ROW, self._held_max):
+            if version is None:
+                yield None
                 continue
-            query = operation.range
-            needs_values = not (query.keys_only or query.count_only)
-            scan = self._add_range(query.key, query.range_end, needs_values)
-            if scan is not None:
-                scan.rows_left = self._config.scan_page_keys_max
-                if query.limit and not query.count_only:
-                    scan.rows_left = min(scan.rows_left, query.limit)
-                scan.reverse = query.reverse
-            elif 0 < query.revision < REVISION_MAX:
-                self._add_past_version(query.key, query.revision)
+            self._holds = holds_for(compare, target, version)
+            self._compared_left -= key_weight(version)
+            if not self._holds or self._compared_left < 0:
+                return
 
-    def _add_past_version(self, key: bytes, revision: int) -> None:
-        start = table_prefix(self.space, Table.HISTORY) + escape(key)
-        scan = Scan(start, start + REVISION.pack(revision + 1), 1)
-        scan.reverse = True
-        self._scans.append(scan)
+    def _range(self, query: Range) -> Iterator[None]:
+        depth = ROW if query.keys_only or query.count_only else VALUE
+        left = query.limit if query.limit and not query.count_only else UNBOUNDED
+        bounds = self._bounds(query.key, query.range_end)
+        for version in self._rows.scan(bounds, depth, self._held_max, query.reverse):
+            if version is None:
+                yield None
+                continue
+            left -= 1
+            if not self._budget.take(len(version) if depth == VALUE else 0) or not left:
+                return
 
-    def _add_range(
-        self, key: bytes, range_end: bytes, needs_values: bool, is_whole: bool = False
-    ) -> Scan | None:
-        if is_single_key(key, range_end):
-            self._add_key(key, needs_values)
-            return None
-        start, end = table_range(self.space, Table.CURRENT, key, range_end)
-        scan = Scan(start, end, self._config.range_keys_max)
-        if is_whole:
-            scan.warm_left = sweep_keys_max(self._config)
-        if needs_values:
-            scan.needs_values, scan.bytes_left = True, self._config.scan_page_bytes_max
-        if start < end:
-            self._scans.append(scan)
-        return scan
+    def _delete_range(self, delete: DeleteRange) -> Iterator[None]:
+        budget, bounds = self._budget, self._bounds(delete.key, delete.range_end)
+        if bounds in self._deleted:
+            return
+        self._deleted.add(bounds)
+        previous: bool = delete.previous
+        is_sweep = delete.atomic and not previous
+        for version in self._rows.scan(bounds, VALUE if previous else HEAD, self._held_max):
+            if version is None:
+                yield None
+                continue
+            keys_left = budget.step_keys_left if is_sweep else budget.keys_left
+            if not keys_left or budget.step_bytes >= DELETE_STEP_BYTES:
+                if is_sweep:
+                    yield from self._count(delete)
+                return
+            if previous and not budget.take(len(version)):
+                return
+            budget.step_bytes += len(version)
+            if is_sweep:
+                budget.step_keys_left -= 1
+            else:
+                budget.keys_left -= 1
 
-    def _add_lease(self, identity: int) -> None:
-        lease = self._leases.find(identity)
-        if lease is not None and lease.keys:
-            start = table_prefix(self.space, Table.LEASE_KEY) + LEASE_ID.pack(identity)
-            end = table_prefix(self.space, Table.LEASE_KEY) + LEASE_ID.pack(identity + 1)
-            self._scans.append(Scan(start, end, min(lease.keys, self._config.range_keys_max)))
+    def _count(self, delete: DeleteRange) -> Iterator[None]:
+        """Load the rows that a sweep counts into the engine's cache."""
+        budget, has_summaries = self._budget, False
+        for row in self._rows.scan(self._bounds(delete.key, delete.range_end), ROW, 0):
+            if row is None:
+                yield None
+                continue
+            has_summaries = has_summaries or len(row) == SUMMARY_BYTES
+            budget.sweep_keys_left -= key_weight(row)
+            if budget.sweep_keys_left < 0:
+                return
+        if not has_summaries:
+            return
+        bounds = table_range(self._space, Table.LARGE, delete.key, delete.range_end)
+        for row in self._rows.scan(bounds, ROW, 0):
+            if row is None:
+                yield None
+                continue
+            budget.old_bytes += len(row)
+            if budget.old_bytes > OLD_BYTES_MAX:
+                return
+
+    def _end_leases(self, identities: list[int]) -> Iterator[None]:
+        budget = self._budget
+        for identity in identities:
+            lease = self._leases.find(identity)
+            count = 0 if lease is None else min(lease.keys, self._config.range_keys_max)
+            if count > budget.keys_left:
+                return
+            budget.keys_left -= count
+            for key in islice(self._leases.iter_keys(identity), count):
+                self._want(key, False)
+                if self._rows.must_pause():
+                    yield None
+
+    def _part(self, part: TransactionPart) -> Iterator[None]:
+        for read in part.reads[:]:
+            self._want(read.key, False)
+        for write in part.writes[:]:
+            self._want_named(write)
+        for scan in part.scans[:]:
+            for row in self._rows.scan(self._bounds(scan.key, scan.range_end), ROW, self._held_max):
+                if row is None:
+                    yield None
+                elif self._budget.keys_left:
+                    self._budget.keys_left -= 1
+                else:
+                    return
+
+    def _past_version(self, query: Range) -> Iterator[None]:
+        rows, space, escaped = self._rows, self._space, escape(query.key)
+        if rows.must_pause():
+            yield None
+        start = table_prefix(space, Table.HISTORY) + escaped
+        end = start + REVISION.pack(query.revision + 1)
+        for row_key, row in islice(rows.overlay.scan(start, end, reverse=True), 1):
+            if row[0] == HistoryKind.INLINE:
+                rows.want_value(self._prefix + escaped, row[1:], VALUE)
+            elif row[0] == HistoryKind.POINTER:
+                revision = REVISION.unpack(row_key[-REVISION.size :])[0]
+                first = table_prefix(space, Table.EVENT) + EVENT_KEY.pack(revision, 0)
+                events = rows.overlay.scan(first, table_end(space, Table.EVENT))
+                for _ in islice(events, POINTER.unpack(row)[2] + 1):
+                    if rows.must_pause():
+                        yield None
 
 
 class Prefetch:
     """See ``RunningPrefetch``."""
 
-    def __init__(self, source: Prefetcher, scans: list[Scan]) -> None:
+    def __init__(self, rows: PrefetchedRows, steps: Iterator[None]) -> None:
         self.has_waited = False
-        self._source = source
-        self._scans = deque(scans)
-        self._rows: dict[bytes, bytes | None] = {}
-        self._ranges: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] = {}
-        """The current rows of each [start, end) that was read completely."""
-        self._held_bytes = 0
-        self._announced_bytes = 0
-        """The size of the large values that were added, which is known before they are read."""
-        self._unchecked: list[Wanted] = []
-        self._missing: list[Wanted] = []
-        self._reading: list[Wanted] = []
-        self._read: DiskRead | None = None
-
-    def add(self, row_key: bytes, needs_value: bool) -> None:
-        """Add the current row `row_key`, unless the row cache can serve the request."""
-        row = self._source.cache.find(row_key, NOT_CACHED)
-        if row is None:
-            return
-        # To replace a large value from below level 6, a write reads how it is stored.
-        if row is NOT_CACHED or (len(row) >= LARGE_VERSION_BYTES and not has_value_row(row)):
-            self._unchecked.append((row_key, needs_value))
-        elif needs_value:
-            self._add_value(row_key, row, needs_value)
+        self._rows = rows
+        self._steps = steps
 
     def advance(self, time_slice: TimeSlice, reads: list[DiskRead]) -> bool:
         """Return whether the prefetch is complete. Add work for threads to `reads`."""
-        if self._read is not None:
-            rows = self._read.rows
-            if rows is None:
-                return False
-            self._read = None
-            for (row_key, needs_value), row in zip(self._reading, rows, strict=True):
-                self._keep(row_key, row, needs_value)
-        while self._scans and self._held_bytes < HELD_BYTES_MAX:
-            if not self._scan(self._scans[0], time_slice):
-                return False
-            self._scans.popleft()
-        while self._unchecked and self._held_bytes < HELD_BYTES_MAX:
-            row_key, needs_value = self._unchecked.pop()
-            is_cached, row = self._source.overlay.peek(row_key)
-            if is_cached:
-                self._keep(row_key, row, needs_value)
-            else:
-                self._missing.append((row_key, needs_value))
-        missing = self._missing
-        if len(missing) <= self._source.blocking_reads_max or self._held_bytes >= HELD_BYTES_MAX:
-            return True
-        self._reading, self._missing = missing[-ROUND_KEYS:], missing[:-ROUND_KEYS]
-        self._read = DiskRead(self._source.group, [wanted[0] for wanted in self._reading])
-        self.has_waited = True
-        reads.append(self._read)
-        return False
-
-    def _scan(self, scan: Scan, time_slice: TimeSlice) -> bool:
-        """Continue `scan`, and return whether it is complete."""
-        prefix = self._source.current_prefix
-        if scan.rows is None:
-            if time_slice.is_over():
-                return False
-            self.attach()  # another request may have the same range
-            scan.rows = self._source.overlay.scan(scan.start, scan.end, reverse=scan.reverse)
-            self.detach()
-        for row_key, row in scan.rows:
-            if scan.rows_left <= 0 or scan.bytes_left <= 0:
-                scan.warm_left -= key_weight(row)
-            elif row_key.startswith(prefix):
-                self._keep(row_key, row, scan.needs_values)
-                scan.found.append((row_key, row))
-                scan.bytes_left -= _size_of(row) if scan.needs_values else len(row)
-            elif row_key[PREFIX_BYTES - 1] == Table.LEASE_KEY:
-                self.add(prefix + row_key[PREFIX_BYTES + LEASE_ID.size :], False)
-            elif row_key[PREFIX_BYTES - 1] == Table.HISTORY:
-                self._add_past_value(row_key, row)
-            scan.rows_left -= 1
-            if (scan.rows_left <= 0 or scan.bytes_left <= 0) and scan.warm_left <= 0:
+        if self.is_waiting():
+            return False
+        rows = self._rows
+        rows.time_slice = time_slice
+        for _ in self._steps:
+            if rows.is_full():
                 break
-            if time_slice.is_over():
-                return False
-        if scan.rows_left > 0 and scan.bytes_left > 0 and scan.start.startswith(prefix):
-            self._ranges[scan.start, scan.end] = scan.found[::-1] if scan.reverse else scan.found
+            if rows.read is not None and self.is_waiting():
+                self.has_waited = True
+                reads.append(rows.read)
+            return False
+        self._steps, rows.read = iter(()), None
         return True
-
-    def _keep(self, row_key: bytes, row: bytes | None, needs_value: bool) -> None:
-        self._rows[row_key] = row
-        if row is not None:
-            self._held_bytes += len(row)
-            if row_key.startswith(self._source.current_prefix):
-                self._add_value(row_key, row, needs_value)
-
-    def _add_value(self, row_key: bytes, row: bytes, needs_value: bool) -> None:
-        # Every request reads the rest of a summary, but only some read the value of a reference.
-        key = value_key(self._source.space, row_key, row)
-        if key is not None and (needs_value or not is_reference(row)):
-            self._announced_bytes += _size_of(row)
-            if self._announced_bytes <= HELD_BYTES_MAX:
-                self._unchecked.append((key, False))
-
-    def _add_past_value(self, row_key: bytes, row: bytes) -> None:
-        """Add the value row or the event row to which the history row `row` refers."""
-        space, escaped = self._source.space, row_key[PREFIX_BYTES : -REVISION.size]
-        if row[0] == HistoryKind.INLINE:
-            self._add_value(self._source.current_prefix + escaped, row[1:], True)
-        elif row[0] == HistoryKind.POINTER:
-            revision = REVISION.unpack(row_key[-REVISION.size :])[0]
-            start = table_prefix(space, Table.EVENT) + EVENT_KEY.pack(revision, 0)
-            chunk: int = POINTER.unpack(row)[2]
-            self._scans.append(Scan(start, table_end(space, Table.EVENT), chunk + 1))
 
     def is_waiting(self) -> bool:
         """Return whether ``advance`` must wait for a ``RowsRead`` event."""
-        return self._read is not None and self._read.rows is None
+        read = self._rows.read
+        return read is not None and read.rows is None
 
     def attach(self) -> None:
         """Let the state machine use the rows until ``detach``."""
-        self._source.overlay.prefetched = self._rows
-        self._source.overlay.prefetched_ranges = self._ranges
+        self._rows.overlay.prefetched = self._rows.held
+        self._rows.overlay.prefetched_ranges = self._rows.ranges
 
     def detach(self) -> None:
         """Undo ``attach``."""
-        self._source.overlay.prefetched = self._source.overlay.prefetched_ranges = None
-
-
-def _size_of(row: bytes) -> int:
-    """Return the size of a current row with its value. For a summary, return the minimum."""
-    if is_reference(row):
-        return value_bytes(row)
-    return LARGE_VERSION_BYTES if len(row) == SUMMARY_BYTES else len(row)
+        self._rows.overlay.prefetched = self._rows.overlay.prefetched_ranges = None

@@ -7,17 +7,25 @@ therefore responds early if no preceding entry can change the result.
 from collections.abc import Sequence
 
 from kvorum_proto.command_pb2 import Operation, Result, Submission
-from kvorum_server.kv.lease import LeaseTable
+from kvorum_server.kv.lease import ID_OFFSET_BITS, LeaseTable
+from kvorum_server.kv.session import POSITION_BITS
+
+UNKNOWN = -1
+GENERATED_IDS_MAX = 1 << 32
+"""More lease ids than the unapplied entries can generate."""
 
 
 class RenewalForecast:
     """Follows the unapplied entries in order. It is valid until the next entry is applied."""
 
-    def __init__(self, leases: LeaseTable) -> None:
+    def __init__(self, leases: LeaseTable, applied_index: int) -> None:
         self.entries = 0
         self._leases = leases
         self._deadlines: dict[int, int] = {}
         self._may_end: set[int] = set()
+        self._may_start: set[int] = set()
+        """The ids in grants. 0 stands for generated ids."""
+        self._first_generated = (applied_index + 1) << POSITION_BITS
 
     def add_entry(self, stamp: int, commands: Sequence[Submission]) -> list[bytes]:
         """Return the encoded result of each command, or b"" if it is not certain."""
@@ -25,7 +33,7 @@ class RenewalForecast:
         return [self._predict(stamp, command) for command in commands]
 
     def _predict(self, stamp: int, command: Submission) -> bytes:
-        self._note_revocations(command)
+        self._note_changes(command)
         for identity in command.lease_expire.leases:
             lease = self._leases.find(identity)
             if lease is not None and self._deadlines.get(identity, lease.deadline) <= stamp:
@@ -37,25 +45,33 @@ class RenewalForecast:
             self._renew(identity, stamp, command.principal)
             for identity in command.lease_keep_alive.leases
         ]
-        if not ttls_ms or 0 in ttls_ms:
+        if not ttls_ms or UNKNOWN in ttls_ms:
             return b""
         result = Result()
         result.lease_keep_alive.ttl_ms.extend(ttls_ms)
         return result.SerializeToString()
 
-    def _note_revocations(self, step: Submission | Operation) -> None:
+    def _note_changes(self, step: Submission | Operation) -> None:
         if step.HasField("lease_revoke"):
             self._may_end.add(step.lease_revoke.lease)
+        elif step.HasField("lease_grant") or step.put.ttl_ms:
+            self._may_start.add(step.lease_grant.lease)
         for operation in (*step.txn.success, *step.txn.failure):
-            self._note_revocations(operation)
+            self._note_changes(operation)
+
+    def _may_be_granted(self, identity: int) -> bool:
+        distance = (identity - self._first_generated) % (1 << ID_OFFSET_BITS)
+        return identity in self._may_start or (
+            0 in self._may_start and distance < GENERATED_IDS_MAX
+        )
 
     def _renew(self, identity: int, stamp: int, user: int) -> int:
-        """Return the TTL of the lease if its renewal is certain to succeed, otherwise 0."""
+        """Return the TTL that the renewal will report, or UNKNOWN."""
         lease = self._leases.find(identity)
+        if lease is None or lease.is_ending or (lease.owner and user not in (0, lease.owner)):
+            return UNKNOWN if self._may_be_granted(identity) else 0
         # A private lease ends with its key, which any write may remove.
-        if lease is None or lease.is_ending or lease.is_private:
-            return 0
-        if identity in self._may_end or user not in (0, lease.owner):
-            return 0
+        if lease.is_private or identity in self._may_end or user not in (0, lease.owner):
+            return UNKNOWN
         self._deadlines[identity] = stamp + lease.ttl_ms
         return lease.ttl_ms

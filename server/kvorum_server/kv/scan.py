@@ -79,12 +79,27 @@ class Budget:
     it may return. All operations of a Txn command share one budget.
     """
 
-    __slots__ = ("_spent", "bytes_left", "items_left", "keys_left", "sweep_keys_left")
+    __slots__ = (
+        "_spent",
+        "bytes_left",
+        "items_left",
+        "keys_left",
+        "old_bytes",
+        "step_bytes",
+        "step_keys_left",
+        "sweep_keys_left",
+    )
 
     def __init__(self, config: Config, sweep_keys: int = 0) -> None:
         self.keys_left = config.range_keys_max
         self.sweep_keys_left = sweep_keys
         """How many keys the command may delete atomically in several steps (see ``sweep``)."""
+        self.step_keys_left = config.range_keys_max
+        """How many of those keys the first step may delete from ranges, from feature level 7."""
+        self.step_bytes = 0
+        """The size of the versions that the first step has deleted."""
+        self.old_bytes = 0
+        """The bytes that count towards ``sweep.OLD_BYTES_MAX``."""
         self.items_left = config.scan_page_keys_max
         self.bytes_left = config.scan_page_bytes_max
         self._spent = False
@@ -104,7 +119,7 @@ class Budget:
         """Return the keys processed plus the items returned so far. `config` must be the one that
         created this budget.
         """
-        keys = config.range_keys_max - self.keys_left
+        keys = 2 * config.range_keys_max - self.keys_left - self.step_keys_left
         return keys + config.scan_page_keys_max - self.items_left
 
 

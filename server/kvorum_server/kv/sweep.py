@@ -15,7 +15,7 @@ from typing import Final
 from kvorum_proto.command_pb2 import CommandBatch, DeleteRange, ErrorCode, Range, Submission
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.history import current_rows
-from kvorum_server.kv.large_values import LARGE_VERSION_BYTES
+from kvorum_server.kv.large_values import LARGE_VERSION_BYTES, SUMMARY_BYTES
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, is_in_range
 from kvorum_server.kv.mvcc import Versions
@@ -41,6 +41,9 @@ DELETE_STEP_BYTES: Final = 8 * MIB
 """One step of a range deletion ends after values of this size, because it may copy them into the
 history. Replicas must agree on the limit, so it cannot change.
 """
+
+OLD_BYTES_MAX: Final = 32 * MIB
+"""The limit on the old large values that a delete reads in one piece."""
 
 
 def sweep_keys_max(config: Config) -> int:
@@ -68,10 +71,30 @@ def too_large() -> Rejection:
     )
 
 
+def spend_old_bytes(budget: Budget, size: int) -> None:
+    """Count `size` bytes towards ``OLD_BYTES_MAX``, and raise Rejection beyond it."""
+    budget.old_bytes += size
+    if budget.old_bytes > OLD_BYTES_MAX:
+        raise Rejection(
+            ErrorCode.RANGE_TOO_LARGE,
+            f"cannot atomically delete more than {OLD_BYTES_MAX // MIB} MiB of values that were "
+            "written below feature level 6; delete the keys in parts",
+        )
+
+
 class Sweep:
     """The deletes that the last command has left for later steps."""
 
-    __slots__ = ("_key", "_leases", "_locks", "_overlay", "_step_keys", "_versions", "pending")
+    __slots__ = (
+        "_key",
+        "_leases",
+        "_locks",
+        "_overlay",
+        "_step_keys",
+        "_versions",
+        "has_own_budget",
+        "pending",
+    )
 
     def __init__(
         self,
@@ -87,6 +110,8 @@ class Sweep:
         self._overlay = overlay
         self._step_keys = config.range_keys_max
         self._key = table_prefix(versions.space, Table.META) + SWEEP
+        self.has_own_budget = False
+        """Whether the current entry has ``SWEEP_BUDGET_LEVEL``."""
         row = overlay.get(self._key)
         self.pending: list[Submission] = CommandBatch.FromString(row or b"").submissions[:]
         """The remaining work, as ``delete_range`` and ``lease_revoke`` commands."""
@@ -97,17 +122,28 @@ class Sweep:
         """Start deleting a range, and return its number of keys. Raise Rejection, without any
         change, if it exceeds `budget`.
         """
+        query = Range(key=delete.key, range_end=delete.range_end)
+        keys_left = budget.step_keys_left if self.has_own_budget else budget.keys_left
         count = weight = 0
-        for _, row in self.rows(Range(key=delete.key, range_end=delete.range_end)):
+        has_summaries = False
+        for _, row in self.rows(query):
             count += 1
             weight += key_weight(row)
-            if weight > budget.sweep_keys_left and count > budget.keys_left:
+            has_summaries = has_summaries or len(row) == SUMMARY_BYTES
+            if weight > budget.sweep_keys_left and count > keys_left:
                 raise too_large()
+        if self.has_own_budget and has_summaries and count > keys_left:
+            for _, row in self._uncovered_rows(query, Table.LARGE):
+                spend_old_bytes(budget, len(row))
         if count:
             budget.sweep_keys_left = max(0, budget.sweep_keys_left - weight)
             command = Submission()
             command.delete_range.key, command.delete_range.range_end = delete.key, delete.range_end
-            self._start(command, budget)
+            if self.has_own_budget:
+                self._start(command, 0 if self.pending else keys_left, budget)
+                budget.step_keys_left = max(0, keys_left - count)
+            else:
+                budget.keys_left = self._start(command, keys_left, budget)
         return count
 
     def end_lease(self, identity: int, keys: int, budget: Budget) -> int:
@@ -117,15 +153,18 @@ class Sweep:
         if count:
             command = Submission()
             command.lease_revoke.lease = identity
-            self._start(command, budget)
+            budget.keys_left = self._start(command, budget.keys_left, budget)
         return count
 
-    def _start(self, command: Submission, budget: Budget) -> None:
+    def _start(self, command: Submission, keys_left: int, budget: Budget) -> int:
+        """Schedule `command`, delete its first keys, and return the rest of `keys_left`."""
         self.pending.append(command)
-        if budget.keys_left:
-            budget.keys_left -= self._delete_next(budget.keys_left)
-        if self.pending:
-            budget.keys_left = 0
+        before = self._versions.superseded_bytes
+        if keys_left:
+            keys_left -= self._delete_next(keys_left, DELETE_STEP_BYTES - budget.step_bytes)
+        if self.has_own_budget:
+            budget.step_bytes += self._versions.superseded_bytes - before
+        return 0 if self.pending else keys_left
 
     def _unlocked_keys(self, lease: int) -> Iterator[bytes]:
         keys = self._leases.iter_keys(lease)
@@ -139,14 +178,14 @@ class Sweep:
     def rows(self, query: Range) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the current rows in the range of `query`, except for scheduled ranges."""
         if self.pending:
-            return self._uncovered_rows(query)
+            return self._uncovered_rows(query, Table.CURRENT)
         return current_rows(self._overlay, self._versions.space, query)
 
-    def _uncovered_rows(self, query: Range) -> Iterator[tuple[bytes, bytes]]:
+    def _uncovered_rows(self, query: Range, table: Table) -> Iterator[tuple[bytes, bytes]]:
         space = self._versions.space
-        start, end = table_range(space, Table.CURRENT, query.key, query.range_end)
+        start, end = table_range(space, table, query.key, query.range_end)
         ranges = [one.delete_range for one in self.pending]
-        covered = [table_range(space, Table.CURRENT, one.key, one.range_end) for one in ranges]
+        covered = [table_range(space, table, one.key, one.range_end) for one in ranges]
         gaps = []
         for first, last in [*sorted(covered), (end, end)]:
             if start < min(first, end):
@@ -160,17 +199,17 @@ class Sweep:
     def step(self) -> int:
         """Delete the next keys at the last revision, and return how many."""
         self._versions.reopen()
-        deleted = self._delete_next(self._step_keys)
+        deleted = self._delete_next(self._step_keys, DELETE_STEP_BYTES)
         self._versions.commit()
         return deleted
 
-    def _delete_next(self, keys_max: int) -> int:
+    def _delete_next(self, keys_max: int, bytes_left: int) -> int:
         versions, command = self._versions, self.pending[0]
         if command.HasField("lease_revoke"):
             keys = list(islice(self._unlocked_keys(command.lease_revoke.lease), keys_max + 1))
         else:
             keys = self._first_keys(command.delete_range, keys_max + 1)
-        deleted, bytes_max = 0, versions.superseded_bytes + DELETE_STEP_BYTES
+        deleted, bytes_max = 0, versions.superseded_bytes + bytes_left
         while deleted < min(len(keys), keys_max) and versions.superseded_bytes < bytes_max:
             versions.delete(keys[deleted])
             deleted += 1

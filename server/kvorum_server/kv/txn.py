@@ -172,8 +172,8 @@ class TxnExecution:
         return Path(succeeded, branch, nested)
 
     def _holds(self, compare: Compare) -> bool:
-        target = compare.WhichOneof("target")
-        if target is None or compare.relation not in _INTEGER_RELATIONS:
+        target = target_of(compare)
+        if not target:
             raise Rejection(
                 ErrorCode.MALFORMED,
                 "a compare in the txn has no target (such as value or version), or has an unknown "
@@ -186,7 +186,7 @@ class TxnExecution:
             version = (
                 self._versions.get(compare.key) if values else self._versions.head(compare.key)
             )
-            return _compare(compare, target, version)
+            return holds_for(compare, target, version)
         empty, budget = True, self._budget
         for _, found in self._versions.scan(compare.key, compare.range_end, values=values):
             self._compared += 1
@@ -198,12 +198,17 @@ class TxnExecution:
                     legacy_message="the transaction compares too many keys",
                 )
             empty = False
-            if not _compare(compare, target, found):
+            if not holds_for(compare, target, found):
                 return False
-        return _compare(compare, target, None) if empty else True
+        return holds_for(compare, target, None) if empty else True
 
 
-def _compare(compare: Compare, target: str, version: bytes | None) -> bool:
+def target_of(compare: Compare) -> str:
+    """Return the name of the field that `compare` tests, or "" if `compare` is malformed."""
+    return (compare.WhichOneof("target") or "") if compare.relation in _INTEGER_RELATIONS else ""
+
+
+def holds_for(compare: Compare, target: str, version: bytes | None) -> bool:
     """Return whether `compare` holds for `version`, the stored version of a key. For an absent key,
     the numeric fields count as zero and there is no value.
     """

@@ -93,7 +93,7 @@ class Batch:
         self.clients: list[tuple[int, list[int]]] = []
         """(connection, request ids) of the senders, in the order of the commands."""
         self.replied: set[int] = set()
-        """The position of the first command of each sender that has got an early reply."""
+        """The positions of the commands that have got an early reply."""
         self.encoded: list[bytes] = []
         self.size = self.weight = 0
         self.arrived_at = self.taken_at = 0.0

@@ -461,16 +461,18 @@ class Requests:
         return pending.batch
 
     def reply_early(self, entry: Entry, results: list[bytes], outbox: Outbox) -> None:
-        """Reply to each sender in the unapplied `entry` whose `results` are all non-empty."""
+        """Send those `results` of the unapplied `entry` that are not empty."""
         pending = self._pending.get(entry.index)
         if pending is None:
             return
         batch, position = pending.batch, 0
         for connection, ids in batch.clients:
-            own_results = results[position : position + len(ids)]
-            if ids and all(own_results) and position not in batch.replied:
-                batch.replied.add(position)
-                self._reply(connection, ids, own_results, outbox)
+            positions = range(position, position + len(ids))
+            known = [one for one in positions if results[one] and one not in batch.replied]
+            if known:
+                batch.replied.update(known)
+                early_ids = [ids[one - position] for one in known]
+                self._reply(connection, early_ids, [results[one] for one in known], outbox)
             position += len(ids)
 
     def reply_to_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
@@ -495,7 +497,11 @@ class Requests:
                 )
                 if outbox.auditor.is_on:
                     outbox.auditor.answered(connection, replica.group, submissions, own_results)
-            if position not in batch.replied:
+            if batch.replied:
+                rest = [one for one in range(position, end) if one not in batch.replied]
+                ids = [ids[one - position] for one in rest]
+                own_results = [results[one] for one in rest]
+            if ids:
                 self._reply(connection, ids, own_results, outbox)
             position = end
         assert position == len(results), "each command must have one result"

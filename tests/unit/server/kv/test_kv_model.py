@@ -224,7 +224,7 @@ TOO_MANY_GETS = [
 
 
 @settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
-@given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5, 6]))
+@given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5, 6, 7]))
 @example(scenario=TOO_MANY_GETS, level=4)
 @example(scenario=TOO_MANY_GETS, level=5)
 def test_every_scenario_matches_model(scenario: list[list[Submission] | str], level: int) -> None:

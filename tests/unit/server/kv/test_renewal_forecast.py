@@ -7,6 +7,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import Result, Submission
 from kvorum_server.kv.renewal_forecast import RenewalForecast
+from kvorum_server.kv.session import POSITION_BITS
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put
 
@@ -19,6 +20,8 @@ def random_command(generator, leases):
         {"txn": {"success": [{"txn": {"success": [revoke]}}]}},
         {"lease_grant": {"lease": lease, "ttl_ms": 7000}},
         {"delete": {"key": b"private"}},
+        {"lease_grant": {"ttl_ms": 7000}},
+        {"put": {"key": b"other", "ttl_ms": 7000}},
         renew | {"session": 99, "sequence": 1},
         *[{"lease_expire": {"leases": leases}}] * 3,
         *[renew] * 20,
@@ -38,7 +41,7 @@ def test_predicted_result_equals_applied_result(seed):
                 harness.do(Submission(principal=user, lease_grant=grant))
             harness.do(Submission(put={"key": b"private", "ttl_ms": 2000}))
         forecast: RenewalForecast = waiting.machine.forecast()
-        leases = list(waiting.machine._leases._leases)
+        leases = [*waiting.machine._leases._leases, 9, 5 << POSITION_BITS, 6 << POSITION_BITS]
         for stamp in range(500, 8000, 500):
             commands = [random_command(generator, leases) for _ in range(3)]
             results = applying.apply(*commands, stamp=stamp)
@@ -64,13 +67,15 @@ def test_leader_confirms_committed_renewals_during_sweep_once():
     machine.sync()
     for _ in range(4):
         machine.now += 1000
-        (renewed,) = machine.propose(Submission(lease_keep_alive={"leases": [7]}), urgent=True)
+        renewals = [Submission(lease_keep_alive={"leases": one}) for one in ([8], [7, 9])]
+        waiting, renewed = machine.propose(*renewals, urgent=True)
         machine.turn()
         assert renewed not in machine.answers
         machine.sync()
-        assert machine.answers.pop(renewed).lease_keep_alive.ttl_ms == [2000]
+        assert machine.answers.pop(renewed).lease_keep_alive.ttl_ms == [2000, 0]
     assert machine.replica.machine.unfinished
     assert revoked not in machine.answers
     machine.tick(2)
     assert machine.answers[revoked].lease_keep_alive.ttl_ms == [0]
+    assert machine.answers[waiting].lease_keep_alive.ttl_ms == [0]
     assert renewed not in machine.answers

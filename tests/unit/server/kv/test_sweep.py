@@ -145,3 +145,79 @@ def test_events_of_a_large_revision_can_be_read_from_any_position():
     assert len(whole) == count + 1
     for first in (0, 1499, 1500, 1501, count - 1, count):
         assert events_of(harness, revision, first) == whole[first:]
+
+
+@pytest.mark.parametrize("count", [2, 9])
+@pytest.mark.parametrize(
+    "second",
+    [
+        Operation(delete_range=delete(b"x", b"")),
+        Operation(delete_range={"key": b"x", "range_end": b"y", "atomic": True, "previous": True}),
+        Operation(lease_revoke={"lease": 7}),
+    ],
+    ids=["key", "previous", "lease"],
+)
+def test_txn_may_delete_more_after_a_large_range_from_level_7(count, second):
+    harness = filled(count)
+    harness.do(Submission(lease_grant={"lease": 7, "ttl_ms": 9000}))
+    for key in (b"k%05d" % (count - 1), b"x"):
+        harness.do(Submission(put=Put(key=key, lease=7)))
+    txn = Submission(txn=Txn(success=[Operation(delete_range=delete()), second]))
+    assert harness.do(txn).error.code == ErrorCode.RANGE_TOO_LARGE
+    harness.level = 7
+    result = harness.do(txn).txn
+    deleted = [one.delete_range.deleted + one.lease_revoke.deleted for one in result.results]
+    assert deleted == [count, 1]
+    assert not result.results[1].lease_revoke.ending
+    assert len(events_of(harness, result.revision)) == count + 1
+    assert harness.keys(ALL) == []
+
+
+@pytest.mark.parametrize(("level", "count", "left"), [(6, 4, 0), (7, 3, 0), (7, 4, 4)])
+@pytest.mark.parametrize(
+    ("operation", "config"),
+    [({"delete_range": delete()}, CONFIG), ({"lease_revoke": {"lease": 7}}, Config())],
+    ids=["range", "lease"],
+)
+def test_level_5_values_are_limited_in_bytes_from_level_7(operation, config, level, count, left):
+    harness = filled(count, lease=7, level=5, config=config, value=bytes(sweep.DELETE_STEP_BYTES))
+    harness.level = level
+    error = harness.do(Submission(txn={"success": [operation]})).error
+    assert error.code == (ErrorCode.RANGE_TOO_LARGE if left else 0)
+    assert len(harness.keys(Range(key=b"k", range_end=b"l", keys_only=True))) == left
+
+
+@pytest.mark.parametrize(("level", "first_step"), [(6, 4), (7, 2)])
+@pytest.mark.parametrize(
+    "command",
+    [
+        Submission(lease_revoke={"lease": 7}),
+        Submission(lease_expire={"leases": [7]}),
+        Submission(txn={"success": [{"delete_range": delete(end=e)} for e in (b"k00002", b"l")]}),
+    ],
+    ids=["revoke", "expire", "ranges"],
+)
+def test_first_step_is_limited_in_bytes_from_level_7(command, level, first_step):
+    value = bytes(sweep.DELETE_STEP_BYTES // 2)
+    harness = filled(4, lease=7, level=5, config=Config(), value=value)
+    harness.level, harness.stamp = level, 5000
+    start(harness, command)
+    assert len(events_of(harness, 6)) == first_step
+    harness.finish()
+    assert len(events_of(harness, 6)) == 4
+
+
+def test_ttl_of_a_grant_behind_a_sweep_counts_from_the_end_of_the_sweep():
+    def expired(log_time):
+        commands = harness.machine.maintenance(log_time)
+        return [lease for command in commands for lease in command.lease_expire.leases]
+
+    harness = filled(9)
+    grant = Submission(lease_grant={"lease": 7, "ttl_ms": 2000})
+    start(harness, Submission(delete_range=delete()))
+    assert expired(9000) == []
+    harness.finish()
+    harness.do(grant, stamp=100)
+    assert expired(10_999) == []
+    harness.machine.check_invariants()
+    assert expired(11_000) == [7]

@@ -8,7 +8,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.events import RowsRead, StateCheckRequested, WatchesRequested
 from kvorum_server.kv.group_view import slices
-from kvorum_server.kv.prefetch import ROUND_KEYS
+from kvorum_server.kv.prefetched_rows import ROUND_KEYS
 from kvorum_server.replica.read_ahead import ReadAhead
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.storage.time_slice import TimeSlice
@@ -192,3 +192,12 @@ def test_backup_yields(machine):
         assert view.clock() - before <= PAUSE_SECONDS_MAX
         before, count = view.clock(), count + part.count
     assert count == len(KEYS)
+
+
+@pytest.mark.parametrize("branch", ["success", "failure"])
+def test_selected_branch_of_a_nested_txn_is_prefetched(machine, branch):
+    value = machine.query(get(KEYS[0]))[0].get.item.value if branch == "success" else b"other"
+    compare = wire.Compare(key=KEYS[0], relation=wire.Compare.EQUAL, value=value)
+    inner = {"compares": [compare], branch: [{"delete_range": EVERYTHING | {"atomic": True}}]}
+    (result,) = machine.run(wire.Submission(txn={"success": [{"txn": inner}]}))
+    assert result.txn.results[0].txn.results[0].delete_range.deleted == len(KEYS)
