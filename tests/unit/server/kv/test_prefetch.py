@@ -4,6 +4,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import Compare, Submission
 from kvorum_server.config import Config
+from kvorum_server.kv.prefetch import SAMPLE_STRIDE
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
 from tests.unit.server.kv.kv_harness import Harness
@@ -77,4 +78,4 @@ def test_prefetch_reads_at_most_twice_the_rows_of_its_command(harness, name):
 def test_puts_on_a_fast_disk_need_no_prefetch():
     harness = Harness(CONFIG, CountingEngine())
     assert harness.machine.prefetch([Submission(put={"key": key}) for key in KEYS]) is None
-    assert harness.engine.reads < len(KEYS) / 4
+    assert harness.engine.reads <= 2 * len(KEYS) / SAMPLE_STRIDE
