@@ -195,7 +195,11 @@ class AsyncClient(
         self._caller.connections.check_loop()
         if "_recipes" in vars(self):
             self._recipes.leases.close()
-        await self._caller.connections.close()
+        try:
+            await self._caller.connections.close()
+        finally:
+            if (login := self._caller.environment.login) is not None:
+                await login.close()
 
     def typed(self, codec: Codec[T]) -> TypedClient[T]:
         """Return a client that reads and writes application objects instead of bytes.

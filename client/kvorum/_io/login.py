@@ -1,7 +1,7 @@
 """Exchange a password for the login token that a client presents on every connection.
 
 A token from one node is valid at all nodes, so one login serves all connections and reconnections.
-The token is renewed after half of its lifetime.
+The token is renewed in the background, so that a failover does not wait for a password check.
 
 Suppose that the client is connecting to node B while a login at node A is in flight. The client
 waits briefly for the token from A, and then also logs in at B. A dead or stalled node therefore
@@ -14,6 +14,8 @@ Such a client sends its encoded user name in place of the token (see `kvorum_pro
 import asyncio
 import contextlib
 import os
+import random
+import weakref
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar
 
@@ -46,6 +48,8 @@ OTHER_LOGIN_SECONDS_MAX = 0.5
 node. After that, the connection starts a separate login. A node can verify a few passwords in this
 time.
 """
+RENEWAL_SECONDS_MIN = 1.0
+RENEWAL_ADDRESSES_MAX = 7
 
 DialPlain = Callable[[str, str], Awaitable[Dialled]]
 
@@ -67,7 +71,7 @@ class Login:
         self.password = password and as_text(password, "the password")
         self._password_file = password_file
         self._token = token
-        self._renew_at = self._ends_at = float("inf") if token else 0.0
+        self._ends_at = float("inf") if token else 0.0
         self._expects_token = password is not None
         """Whether a login is expected to return a token. False if the client has no password, or if
         the last login showed that the node issues no tokens.
@@ -76,24 +80,67 @@ class Login:
         """The login tasks, by node address. Several can run concurrently if a node is slow to
         respond. The first task that gets a token cancels the others.
         """
+        self._dials: dict[str, DialPlain] = {}
+        """The addresses at which to renew the token, least recently used first."""
+        self._renewal: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        self._is_closed = False
 
     async def token(self, address: str, dial: DialPlain) -> str:
-        """Return the login token for a connection to `address`, and log in first if necessary.
-
-        If the login fails, return the previous token if it is still valid; otherwise raise
-        StreamBroken. If the client has no password, return the encoded user name instead of a token
-        (see `kvorum_proto.user_claim`).
+        """Return the credentials for a connection to `address`. Log in first if the client has no
+        valid token, and raise StreamBroken if that fails.
         """
+        self._dials.pop(address, None)
+        self._dials[address] = dial
+        if len(self._dials) > RENEWAL_ADDRESSES_MAX:
+            del self._dials[next(iter(self._dials))]
         wait_until = asyncio.get_running_loop().time() + OTHER_LOGIN_SECONDS_MAX
-        while boot_time() >= self._renew_at:
+        while boot_time() >= self._ends_at:
             try:
                 if (claim := await self._await_login(address, dial, wait_until)) is not None:
                     return claim
             except StreamBroken:
-                if boot_time() >= self._ends_at:
+                if boot_time() >= self._ends_at:  # no concurrent login has succeeded
                     raise
-                break  # the current token is still valid; the next connection retries
         return self._token
+
+    async def close(self) -> None:
+        """Stop renewing the token, and cancel the logins in flight."""
+        self._is_closed = True
+        tasks: list[asyncio.Task[str | None]] = list(self._logins_in_flight().values())
+        if isinstance(self._renewal, asyncio.TimerHandle):
+            self._renewal.cancel()
+        elif self._renewal is not None and self._renewal.get_loop() is asyncio.get_running_loop():
+            tasks.append(self._renewal)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _schedule_renewal(self) -> None:
+        """Renew after about half of the token's remaining lifetime. The delay is random, because
+        many clients may have started together.
+        """
+        if self._renewal is not None and self._renewal is not asyncio.current_task():
+            self._renewal.cancel()
+        delay = (self._ends_at - boot_time()) * random.SystemRandom().uniform(0.35, 0.65)
+        if self._is_closed or delay < RENEWAL_SECONDS_MIN:
+            return
+        # The timer must not keep a client logging in that the application dropped without closing.
+        reference = weakref.ref(self)
+
+        def start() -> None:
+            if (login := reference()) is not None:
+                login._renewal = asyncio.ensure_future(login._renew())
+
+        self._renewal = asyncio.get_running_loop().call_later(delay, start)
+
+    async def _renew(self) -> None:
+        ends_at = self._ends_at
+        for address, dial in reversed(list(self._dials.items())):
+            with contextlib.suppress(StreamBroken):
+                await self._log_in(address, dial)
+            if self._ends_at > ends_at:
+                return
+        self._schedule_renewal()
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
         """Wait for a login attempt at any node to finish. If necessary, first start one at
@@ -160,9 +207,11 @@ class Login:
                 raise
             self._expects_token = False
             return claim_of(self.user) if broken.status == AUTH_DISABLED else ""
+        if boot_time() + response.seconds < self._ends_at:
+            return None  # a node without a quorum reports a short lifetime
         self._token, self._expects_token = response.token, True
         self._ends_at = boot_time() + response.seconds
-        self._renew_at = self._ends_at - response.seconds / 2
+        self._schedule_renewal()
         for task in self._logins_in_flight().values():
             if task is not asyncio.current_task():
                 task.cancel()
@@ -193,7 +242,7 @@ class Login:
         if self.password is None:
             return False
         if token == self._token:
-            self._renew_at = self._ends_at = 0.0
+            self._ends_at = 0.0
         return True
 
 

@@ -22,6 +22,7 @@ class Node:
 
     def __init__(self) -> None:
         self.logins = 0
+        self.seconds = 3600
         self.password = "correct horse"
 
     async def dial(self, address: str, method: str, token: str = "") -> "FakeStream":
@@ -45,7 +46,7 @@ class FakeStream:
             if LoginRequest.FromString(self.request).password != node.password:
                 raise StreamBroken("no user of this name has this password", UNAUTHENTICATED)
             node.logins += 1
-            return LoginResponse(token=f"t{node.logins}", seconds=3600).SerializeToString()
+            return LoginResponse(token=f"t{node.logins}", seconds=node.seconds).SerializeToString()
         if self.token != f"t{node.logins}":
             raise StreamBroken("the token has expired: log in again", UNAUTHENTICATED)
         return b"hello"
@@ -76,19 +77,43 @@ async def test_invalidated_token_breaks_one_stream_then_is_replaced() -> None:
     assert await connect(node, login) == b"hello"
 
 
-async def test_failed_refresh_keeps_valid_token(
+async def test_reconnect_with_a_valid_token_does_not_log_in(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     hours = [0.0]
     monkeypatch.setattr(module, "boot_time", lambda: 3600 * hours[0])
     node, login = Node(), Login("ann", "correct horse")
     await connect(node, login)
-    node.password = "another"
     hours[0] = 0.75
     assert await connect(node, login) == b"hello"
+    assert node.logins == 1
+    node.password = "another"
     hours[0] = 1.0
     with pytest.raises(StreamBroken, match="has this password"):
         await connect(node, login)
+
+
+async def test_token_is_renewed_at_a_live_node_until_the_client_closes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "RENEWAL_SECONDS_MIN", 0, raising=False)
+    node, login = Node(), Login("ann", "correct horse")
+    monkeypatch.setattr(module, "boot_time", lambda: node.logins / 2)
+    node.seconds = 1
+
+    async def dial_dead_node(address: str, method: str) -> FakeStream:
+        raise StreamBroken("connection refused")
+
+    await connect(node, login)
+    assert await login.token("n2:7400", dial_dead_node) == "t1"
+    async with asyncio.timeout(10):
+        while node.logins < 3:
+            await asyncio.sleep(0.01)
+    await login.close()
+    logins = node.logins
+    assert await login.token("n2:7400", dial_dead_node) == f"t{logins}"
+    await asyncio.sleep(0.7)
+    assert node.logins == logins
 
 
 async def test_wrong_password_is_not_retried() -> None:
