@@ -18,7 +18,6 @@ from kvorum._cluster.identity import IdentityMethods
 from kvorum_cli.main import run
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
-from kvorum_server.gateway.user_clients import USERS_MAX
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.kit.store_stub import final_status, read_changes, start_call
@@ -155,10 +154,10 @@ async def test_rotating_the_key_ends_tokens_but_not_passwords_or_certificates(
         assert changes[0].item.value == b"1"
 
 
-async def test_store_serves_more_concurrent_users_than_it_keeps_clients_for(
+async def test_store_opens_one_session_for_each_of_many_users(
     cluster: GuardedCluster,
 ) -> None:
-    names = [f"user{number}" for number in range(2 * USERS_MAX)]
+    names = [f"user{number}" for number in range(128)]
     async with cluster.certified("root") as root, contextlib.AsyncExitStack() as stack:
         await asyncio.gather(*(root.add_user(name, roles=["team"]) for name in names))
         channels = [await stack.enter_async_context(grpc_channel(cluster, name)) for name in names]
@@ -166,6 +165,16 @@ async def test_store_serves_more_concurrent_users_than_it_keeps_clients_for(
         for _ in range(3):
             calls = [start_call(channel, api.PutRequest(key=b"team/a")) for channel in channels]
             assert {await final_status(call) for call in calls} == {("OK", None)}
+
+        async def log_entries() -> int:
+            status = await root.status(cluster.nodes[0].address)
+            return sum(group.commit for group in status.groups)
+
+        before = await log_entries()
+        for channel in channels:
+            await start_call(channel, api.PutRequest(key=b"team/a"))
+        # Opening a session would add an entry to each put.
+        assert await log_entries() - before < 1.25 * len(channels)
 
 
 async def test_store_watch_from_before_auth_ends_with_a_retryable_status(

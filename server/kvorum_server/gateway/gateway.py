@@ -81,7 +81,7 @@ class Gateway:
         self._dial_node = dial
         self._tasks = tasks
         self._randomness = randomness or random.SystemRandom()
-        self._clients = UserClients(self._create_client)
+        self._clients = UserClients(self._create_client, node.config.client_connections_max)
         has_tls = bool(node.config.tls_certificate)
         names = Names(node=node.config.name if has_tls else "")
         self._own_caller = RemoteCaller(self._address, has_tls, names)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import TypeAlias
 
 from kvorum import ClientClosed
@@ -11,10 +12,9 @@ from kvorum._io.caller import Caller
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.node_client import NodeClient
 
-USERS_MAX = 64
-"""The number of per-user ``NodeClient`` objects that a node caches. Above this number, it closes
-the idle ones.
-"""
+USERS_KEPT = 64
+"""The number of clients that stay open however long they are unused."""
+UNUSED_SECONDS = 60.0
 
 ClientKey: TypeAlias = tuple[int, bool] | None
 """(user id, whether the user logged in with a password), or None while auth is disabled. The two
@@ -30,11 +30,18 @@ def key_of(identity: Identity | None) -> ClientKey:
 class UserClients:
     """A cache of one ``NodeClient`` per user, with which the node sends that user's requests.
 
-    Clients are created on demand with ``create``. The least recently used idle ones are closed.
+    Clients are created on demand with `create`. They may take a quarter of `connections_max`,
+    because each holds a stream at the leaders. Above that, the least recently used are closed.
     """
 
-    def __init__(self, create: Callable[[Identity | None], NodeClient]) -> None:
+    def __init__(
+        self, create: Callable[[Identity | None], NodeClient], connections_max: int
+    ) -> None:
         self._create = create
+        self._clients_max = max(USERS_KEPT, connections_max // 4)
+        self._used: set[ClientKey] = set()
+        """The clients that were used since the last :meth:`close_unused`."""
+        self._timer: asyncio.TimerHandle | None = None
         self._clients: OrderedDict[ClientKey, NodeClient] = OrderedDict()
         self._in_use: Counter[Caller] = Counter()
         self._closing: set[asyncio.Task[None]] = set()
@@ -50,9 +57,11 @@ class UserClients:
         if client is None:
             if self._is_closed:
                 raise ClientClosed("the node is stopping")
-            self._close_idle()
+            self._close_idle(self._clients, self._clients_max - 1)
             client = self._clients[key] = self._create(identity)
+            self._start_timer()
         self._clients.move_to_end(key)
+        self._used.add(key)
         # After a password change the client reconnects with the new version and keeps its sessions.
         # A replaced client could not close them, because its token is invalid.
         client.user = identity
@@ -81,13 +90,26 @@ class UserClients:
         if not self._in_use[caller]:
             del self._in_use[caller]
 
-    def _close_idle(self) -> None:
-        idle = [
+    def close_unused(self) -> None:
+        """Close the clients above USERS_KEPT that were not used since the previous call."""
+        self._close_idle((key for key in self._clients if key not in self._used), USERS_KEPT)
+        self._used.clear()
+        self._timer = None
+        self._start_timer()
+
+    def _start_timer(self) -> None:
+        if self._timer is None and len(self._clients) > USERS_KEPT:
+            self._timer = asyncio.get_running_loop().call_later(UNUSED_SECONDS, self.close_unused)
+
+    def _close_idle(self, candidates: Iterable[ClientKey], kept: int) -> None:
+        clients = self._clients
+        idle = (
             key
-            for key, client in self._clients.items()
-            if client.caller not in self._in_use and not _has_requests(client)
-        ]
-        for key in idle[: max(0, len(self._clients) + 1 - USERS_MAX)]:
+            for key in candidates
+            if clients[key].caller not in self._in_use and not _has_requests(clients[key])
+        )
+        for key in list(islice(idle, max(0, len(clients) - kept))):
+            self._used.discard(key)
             closing = asyncio.ensure_future(self._clients.pop(key).close())
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
@@ -95,6 +117,8 @@ class UserClients:
     async def close(self) -> None:
         """Close all clients, which fails their pending calls."""
         self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
         clients, self._clients = self._clients, OrderedDict()
         await asyncio.gather(*self._closing, *(client.close() for client in clients.values()))
 

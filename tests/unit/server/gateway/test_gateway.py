@@ -30,7 +30,7 @@ from kvorum_server.gateway.statuses import (
     error_status,
     grpc_failure_of,
 )
-from kvorum_server.gateway.user_clients import USERS_MAX, UserClients, key_of
+from kvorum_server.gateway.user_clients import USERS_KEPT, UserClients, key_of
 from kvorum_server.node.node import Node
 from kvorum_server.transport.status import Status
 from tests.kit.access import ANONYMOUS_CALLER
@@ -241,7 +241,7 @@ async def test_gateway_client_ignores_environment_variables(
 
 
 async def test_user_keeps_its_client_after_a_password_change(new_client) -> None:
-    clients, changed = UserClients(new_client), Identity(1, "dan", password_version=6)
+    clients, changed = UserClients(new_client, 1), Identity(1, "dan", password_version=6)
     with clients.using(Identity(1, "dan", password_version=5)) as first:
         assert clients.get(key_of(changed), changed) is first
     assert first.user == changed
@@ -249,11 +249,24 @@ async def test_user_keeps_its_client_after_a_password_change(new_client) -> None
 
 
 async def test_only_idle_clients_are_closed_for_new_users(new_client) -> None:
-    clients = UserClients(new_client)
-    users = [Identity(number, f"user {number}") for number in range(1, USERS_MAX + 2)]
+    clients = UserClients(new_client, 1)
+    users = [Identity(number, f"user {number}") for number in range(1, USERS_KEPT + 2)]
     with clients.using(users[0]) as busy:
         idle, *others = [clients.get(key_of(user), user) for user in users[1:]]
         await asyncio.sleep(0)
         assert idle.caller.connections.unusable is not None
         assert not any(client.caller.connections.unusable for client in (busy, *others))
+    await clients.close()
+
+
+async def test_clients_of_many_users_are_closed_only_when_unused(new_client) -> None:
+    clients = UserClients(new_client, 1024)
+    users = [Identity(number, f"user {number}") for number in range(1, 201)]
+    created = [clients.get(key_of(user), user) for user in users]
+    clients.close_unused()
+    assert [clients.get(key_of(user), user) for user in users[:100]] == created[:100]
+    clients.close_unused()
+    assert list(clients.values()) == created[:100]
+    clients.close_unused()
+    assert len(list(clients.values())) == USERS_KEPT
     await clients.close()
