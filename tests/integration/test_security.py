@@ -141,7 +141,15 @@ def test_every_row_of_the_access_table_is_covered() -> None:
         f"{name}/*" for name in ("Store", health_service.SERVICE, *reflection_service.SERVICES)
     }
     etcd_rows = {row for row in REQUIREMENTS if row.partition("/")[0].count("pb.")}
-    assert set(REQUIREMENTS) == {*REQUESTS, *services, *PATHS, *REST_PATHS, *etcd_rows}
+    assert set(REQUIREMENTS) == {
+        *REQUESTS,
+        *services,
+        *PATHS,
+        *REST_PATHS,
+        *etcd_rows,
+        "/login",
+        "/logout",
+    }
 
 
 # --- HTTP ---
@@ -152,6 +160,8 @@ PATHS = (
     "/api/lease",
     "/livez",
     "/readyz",
+    "/version",
+    "/health",
     "/metrics",
     "/api/cluster",
     "/api/leases",

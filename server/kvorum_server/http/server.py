@@ -8,10 +8,11 @@ from typing import cast
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from kvorum_proto.command_pb2 import UNAUTHENTICATED
+from kvorum_proto.command_pb2 import UNAUTHENTICATED, UNAVAILABLE
 from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.http.answers import raise_http_error
 from kvorum_server.http.api_calls import ApiCalls
+from kvorum_server.http.dashboard import FILES
 from kvorum_server.http.etcd_gateway import PREFIXES as ETCD_PREFIXES
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
@@ -22,6 +23,7 @@ from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import Connection, TrackedProtocol
 from kvorum_server.transport.open_files import PROBE_PORT_FILES_MAX
 from kvorum_server.transport.rejections import Limit, Rejections
+from kvorum_server.transport.status import Status
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
 from kvorum_server.types import OperatorLog
@@ -240,7 +242,9 @@ class HttpServer:
         """
         is_routed = request.match_info.http_exception is None
         if not (is_routed and request.path.startswith(API_PREFIXES)):
-            await self._authorize(request)
+            # The responses 404 and 405 are as public as the static files.
+            is_static = not is_routed or request.path in FILES
+            await self._authorize(request, "/" if is_static else request.path)
         try:
             return await handler(request)
         except (web.HTTPException, ConnectionError):
@@ -249,10 +253,8 @@ class HttpServer:
             self._log.error("page failed", path=request.path, reason=repr(error))
             raise web.HTTPInternalServerError from None
 
-    async def _authorize(self, request: web.Request) -> None:
-        """Authenticate the sender of the HTTP `request`, and check its permission for the URL path.
-        Raise an HTTP 401 or 403 error on failure.
-        """
+    async def _authorize(self, request: web.Request, path: str) -> None:
+        """Raise an HTTP error unless the sender of `request` meets the requirement of `path`."""
         connection = connection_of(request)
         if connection is not None and (reason := connection.check_tls(request.path)):
             raise web.HTTPUnauthorized(text=f"{reason}\n")
@@ -261,14 +263,17 @@ class HttpServer:
             try:
                 caller = await self._logins.caller(*given, caller)
             except LoginRejected as rejection:
+                if rejection.status is Status.UNAVAILABLE:
+                    raise_http_error(503, str(rejection))
                 raise web.HTTPUnauthorized(text=f"{rejection}\n") from None
             remember_caller(request, caller)
-        error = self._authorize_path(request.path, caller)
+        error = self._authorize_path(path, caller)
         if error is not None:
-            is_unknown = error.code == UNAUTHENTICATED
-            raise_http_error(401 if is_unknown else 403, error.message)
+            raise_http_error(
+                {UNAUTHENTICATED: 401, UNAVAILABLE: 503}.get(error.code, 403), error.message
+            )
         if connection is not None:
-            connection.served(request.path)
+            connection.served(path)
 
     def _probes(self) -> list[web.RouteDef]:
         return [

@@ -32,6 +32,12 @@ class NoLogin(enum.Enum):
     NODE_CERTIFICATE = enum.auto()
 
 
+class Unlisted(enum.Enum):
+    """The access rule for a method that is missing from ``REQUIREMENTS``."""
+
+    DENIED = enum.auto()
+
+
 ANY_USER = None
 REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "KV/Session": ANY_USER,
@@ -78,12 +84,16 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "/v1/kv/*": ANY_USER,
     "/v1/watch": ANY_USER,
     "/v1/openapi.json": NoLogin.PUBLIC,
+    "/version": NoLogin.PUBLIC,
+    "/health": NoLogin.PUBLIC,
+    "/login": NoLogin.PUBLIC,
+    "/logout": NoLogin.PUBLIC,
     "/": NoLogin.PUBLIC,
 }
 """Maps each RPC method or HTTP path to the login or permission that a caller needs.
 
 ``Service/*`` matches all methods of a service, and ``/v1/kv/*`` matches the URL of any stored key.
-``/`` matches the dashboard's login and static files, which contain no cluster data. gRPC reflection
+``/`` matches the dashboard's static files, which contain no cluster data. gRPC reflection
 is public because it exposes only the public schema, and grpcurl calls it before logging in.
 """
 
@@ -126,14 +136,12 @@ def status_of(error: Error) -> Status:
     return known.get(error.code, Status.UNAVAILABLE)
 
 
-def requirement_of(method: str) -> Capability | NoLogin | None:
+def requirement_of(method: str) -> Capability | NoLogin | Unlisted | None:
     """Return the access that a caller needs for `method`, an RPC method name or an HTTP path."""
     if method in REQUIREMENTS:
         return REQUIREMENTS[method]
-    if method.startswith("/") and not method.startswith(("/api/", "/v1/")):
-        return REQUIREMENTS["/"]
     service = method.rpartition("/")[0]
-    return REQUIREMENTS.get(f"{service}/*", ANY_USER)
+    return REQUIREMENTS.get(f"{service}/*", Unlisted.DENIED)
 
 
 class CallGuard:
@@ -193,9 +201,7 @@ class CallGuard:
         )
 
     def audit_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
-        """Write an audit log record for a call that was rejected because its connection or
-        certificate does not meet the node's TLS requirements.
-        """
+        """Record a call that was rejected before its user was authenticated."""
         self._write_audit(
             user=caller.names.user,
             address=caller.address,
@@ -213,6 +219,12 @@ class CallGuard:
         expiry of a renewable token.
         """
         required = requirement_of(method)
+        if isinstance(required, Unlisted):
+            if not self._access.is_enforced:
+                return None
+            reason = f"no permission allows {shorten(method)!r} while auth is enabled"
+            self.audit_rejection(caller, method, reason)
+            return Error(code=PERMISSION_DENIED, message=reason)
         # A node reads the status of others, also before it joins their cluster.
         node = caller.names.node if required == "status" or method in ETCD_HEALTH_METHODS else ""
         if isinstance(required, NoLogin) or (node and not self._access.is_removed_node(node)):

@@ -142,7 +142,9 @@ class FrameServer:
             with contextlib.suppress(Aborted, StreamBroken):
                 if reason := connection.check_tls(opening.method):
                     await call.abort(Status.UNAUTHENTICATED, reason)
-                if error := self._authorize(opening.method, call.caller):
+                # A newer client relies on UNIMPLEMENTED to detect a missing method.
+                is_known = opening.method in self.handlers
+                if is_known and (error := self._authorize(opening.method, call.caller)):
                     await call.abort(status_of(error), error.message)
                 await self._handle(stream, call, opening.method)
                 if opening.method == BACKUP_METHOD:

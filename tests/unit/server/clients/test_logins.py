@@ -130,3 +130,11 @@ async def test_token_key_removed_during_login_is_retryable() -> None:
     with pytest.raises(LoginRejected, match="try again") as refused:
         node.logins.issue(identity)
     assert refused.value.status is Status.UNAVAILABLE
+
+
+def test_unlisted_method_or_page_is_denied_even_to_an_administrator() -> None:
+    node, ann = Node(), RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="ann"))
+    for method in ("Cluster/Erase", "/debug", "/api/secrets"):
+        rejection = node.guard.authorize(method, ann)
+        assert rejection is not None
+        assert rejection.code == wire.PERMISSION_DENIED
