@@ -9,7 +9,7 @@ import contextlib
 import sys
 
 CONCURRENCY = 600
-"""More than a node's limit on unauthenticated connections."""
+"""More than the test node has file descriptors for."""
 
 MANY = 200
 

@@ -100,7 +100,9 @@ async def wait_for_warning(node: NodeProcess, limit: str) -> None:
 async def test_soft_limit_does_not_limit_clients(
     tmp_path: Path, held: contextlib.ExitStack
 ) -> None:
-    cluster = Cluster(tmp_path, 1, locations=limited(1, "-Sn"))
+    cluster = Cluster(
+        tmp_path, 1, locations=limited(1, "-Sn"), options=[f"--client-connections-max={LIMIT}"]
+    )
     (node,) = cluster.nodes
     held.callback(cluster.end)
     cluster.start()

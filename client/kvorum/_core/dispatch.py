@@ -595,7 +595,8 @@ class Dispatcher:
             return
         if target.state is LinkState.OPENING:
             if route.has_work() and now - target.changed_at > PROBE_SECONDS:
-                route.search(now)
+                # Other nodes would probably name the same leader again. `opened` ends the delay.
+                route.search(now + target.overload_delay(now))
             return
         probe_lost = not route.trusted and 0.0 < route.probe_sent_at < now - PROBE_SECONDS
         if (has_overdue or (probe_lost and route.has_work())) and route.silent(

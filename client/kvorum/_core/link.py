@@ -126,6 +126,12 @@ class Link:
             and all(call.repeatable or call.promise.done() for call in self.in_flight.values())
         )
 
+    def overload_delay(self, now: float) -> float:
+        """Return the seconds by which to delay retries because this connection opens slowly."""
+        if self.state is not LinkState.OPENING:
+            return 0.0
+        return min(max(0.0, now - self.changed_at - SILENCE_SECONDS) / 2, RETRY_MAX)
+
     def become_opening(self, now: float) -> None:
         assert self.dialable(now), f"{self!r} must not be dialled now"
         self.state = LinkState.OPENING
@@ -157,9 +163,9 @@ class Link:
         This is called when the connection ends or fails to open.
         """
         assert self.state in (LinkState.OPENING, LinkState.READY), f"{self!r} had no stream"
+        self.retry_at = now + max(backoff(self.failures, jitter), self.overload_delay(now) * jitter)
         self.state = LinkState.IDLE
         self.changed_at = now
-        self.retry_at = now + backoff(self.failures, jitter)
         self.failures += 1
         self.health.eject(now)
         self.suspect = self.unwanted = False

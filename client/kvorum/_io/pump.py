@@ -35,10 +35,11 @@ from kvorum_proto.kv_pb2 import (
     ServerHello,
     WatchedFrame,
 )
-from kvorum_proto.wire.stream import StreamBroken
+from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken
 
 WIRE_VERSION = 1
-OPENING_SECONDS = 2.0
+HELLO_SECONDS = 2.0
+"""How long to wait for a node's hello after a fast connect."""
 OUTBOX_BYTES_MAX = 4 << 20
 """The limit on the bytes that are queued for writing to one node. While the limit is exceeded, the
 client holds back further requests to that node. Those requests can still time out.
@@ -317,11 +318,7 @@ class Pump(Generic[Frame]):
         connection: DirectStream | None = None
         writer: asyncio.Task[None] | None = None
         try:
-            async with asyncio.timeout(OPENING_SECONDS):
-                # The hello has no cluster id; the core checks the node's before sending requests.
-                hello = ClientHello(wire_version=WIRE_VERSION)
-                await stream.write(ClientFrame(hello=hello).SerializeToString())
-                first = self._frame.FromString(await stream.read())
+            first = self._frame.FromString(await self._exchange_hellos(stream))
             if not first.HasField("hello"):
                 raise ProtocolViolation("the node's first message was not a handshake")
             if problem := self._core.opened(link, first.hello, self.loop.time()):
@@ -339,7 +336,7 @@ class Pump(Generic[Frame]):
             reason = explain(broken)
             is_unauthenticated = broken.status == UNAUTHENTICATED
         except TimeoutError:
-            reason = f"did not complete the handshake within {OPENING_SECONDS:g} s"
+            reason = "did not complete the handshake in time"
         except (DecodeError, ProtocolViolation, InvalidRequest) as violation:
             reason = f"violated the protocol: {violation}"
         finally:
@@ -354,6 +351,17 @@ class Pump(Generic[Frame]):
                 if writer is not None:
                     writer.cancel()
                 await stream.close()
+
+    async def _exchange_hellos(self, stream: FrameStream) -> bytes:
+        """Connect, and return the node's first frame. Raise TimeoutError or `StreamBroken`."""
+        started_at = self.loop.time()
+        # The hello has no cluster id; the core checks the node's before sending requests.
+        hello = ClientHello(wire_version=WIRE_VERSION)
+        async with asyncio.timeout(TLS_SECONDS_MAX):
+            await stream.write(ClientFrame(hello=hello).SerializeToString())
+        # A slow connect indicates a busy node, and another attempt would add to its load.
+        async with asyncio.timeout(HELLO_SECONDS + self.loop.time() - started_at):
+            return await stream.read()
 
     def _receive(self, link: Link, data: bytes) -> None:
         """Parse a frame from a node, and pass it to the client's protocol state machine."""

@@ -24,6 +24,11 @@ preference.
 HTTP/2 (``h2``) precedes HTTP/1.1 because a proxy may offer both, and gRPC works only over HTTP/2.
 """
 
+NODE_MARKER = "kvorum-node"
+"""An ALPN name that a dialling node offers, so that its handshake precedes those of clients. It is
+never selected, and it proves nothing.
+"""
+
 ANY_NODE = "*" + NODE_SUFFIX
 """A special value for the expected server name of a TLS connection. With this value, the client
 skips the host name check and accepts the certificate of any node of the cluster.
@@ -281,6 +286,7 @@ def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
 def _any_host_context(files: TlsFiles) -> ssl.SSLContext:
     context = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
+    context.set_alpn_protocols([PROTOCOLS[0], NODE_MARKER])
     return context
 
 

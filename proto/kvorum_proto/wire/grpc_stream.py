@@ -18,6 +18,7 @@ from kvorum_proto.net.tls import ANY_NODE, TLS_REQUIRED, Tls
 from kvorum_proto.wire.stream import (
     CONNECT_SECONDS_MAX,
     LEAVE_SECONDS_MAX,
+    TLS_SECONDS_MAX,
     StreamBroken,
     names_at,
     speaks_tls,
@@ -122,10 +123,10 @@ async def dial(
     """Open a gRPC stream to `address` (``host:port``) for an RPC method such as ``KV/Session``.
 
     The caller must close it. `tls`, `server_name` and `token` are as in ``stream.dial``. Raise
-    StreamBroken on failure, at the latest after CONNECT_SECONDS_MAX.
+    StreamBroken on failure, at the latest after CONNECT_SECONDS_MAX (TLS_SECONDS_MAX with `tls`).
     """
     try:
-        async with asyncio.timeout(CONNECT_SECONDS_MAX):
+        async with asyncio.timeout(CONNECT_SECONDS_MAX if tls is None else TLS_SECONDS_MAX):
             channel, names = await _open(address, frame_bytes_max, tls, server_name)
     except TimeoutError:
         raise StreamBroken("connection timed out: the node did not answer in time") from None

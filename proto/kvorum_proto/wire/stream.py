@@ -36,6 +36,8 @@ from kvorum_proto.threads import getaddrinfo
 MESSAGE_BYTES_MAX = 8 << 20
 """The maximum size of a frame to or from a client."""
 CONNECT_SECONDS_MAX = 2.0
+TLS_SECONDS_MAX = 15.0
+"""The timeout of a TLS handshake, which may wait behind those of all other clients."""
 NEXT_ADDRESS_SECONDS = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried in parallel."""
 UNREAD_BYTES_MAX = 1 << 20
@@ -257,11 +259,7 @@ class Stream(asyncio.Protocol):
         """Configure the write buffer and TCP keepalive."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
-        connection: socket.socket = transport.get_extra_info("socket")
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in {**KEEPALIVE, "TCP_USER_TIMEOUT": self._unacknowledged_ms_max}.items():
-            if hasattr(socket, name):
-                connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        _keep_alive(transport.get_extra_info("socket"), self._unacknowledged_ms_max)
 
     def data_received(self, data: bytes) -> None:
         """Split the received bytes into frames."""
@@ -433,7 +431,7 @@ async def dial(
 
     The caller must close it. With `tls`, the peer's certificate must match `server_name`, which
     defaults to the host and may be ANY_NODE. `token` authenticates the caller. Raise StreamBroken
-    on failure, at the latest after CONNECT_SECONDS_MAX.
+    on failure, at the latest after CONNECT_SECONDS_MAX plus, with `tls`, TLS_SECONDS_MAX.
     """
     transport, stream = await _connect(
         address,
@@ -487,8 +485,7 @@ async def _connect(
             "ssl_shutdown_timeout": LEAVE_SECONDS_MAX,
         }
     try:
-        async with asyncio.timeout(CONNECT_SECONDS_MAX):
-            transport, protocol = await _reach(host, int(port), make, security)
+        transport, protocol = await _reach(host, int(port), make, security)
     except OSError as error:
         clause = _clause(error)
         raise (TlsNotSupported if clause == TLS_NOT_SUPPORTED else StreamBroken)(clause) from None
@@ -506,11 +503,25 @@ async def _reach(
 ) -> tuple[asyncio.Transport, AnyProtocol]:
     """Connect to the first address of `host` that responds. Raise OSError if none does."""
     loop = asyncio.get_running_loop()
-    if is_literal(host):
-        return await loop.create_connection(make, host, port, **security)
-    found = await getaddrinfo(host, port, socket.SOCK_STREAM)
-    connection = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_SECONDS)
-    return await loop.create_connection(make, sock=connection, **security)
+    async with asyncio.timeout(CONNECT_SECONDS_MAX):
+        if not is_literal(host):
+            found = await getaddrinfo(host, port, socket.SOCK_STREAM)
+        elif security:
+            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        else:
+            return await loop.create_connection(make, host, port)
+        connection = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_SECONDS)
+    # The long timeout is for a busy node. The kernel detects a dead machine earlier.
+    _keep_alive(connection, UNACKNOWLEDGED_MS_MAX)
+    async with asyncio.timeout(TLS_SECONDS_MAX):
+        return await loop.create_connection(make, sock=connection, **security)
+
+
+def _keep_alive(connection: socket.socket, unacknowledged_ms_max: int) -> None:
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in {**KEEPALIVE, "TCP_USER_TIMEOUT": unacknowledged_ms_max}.items():
+        if hasattr(socket, name):
+            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _clause(error: OSError) -> str:

@@ -141,7 +141,9 @@ class Server:
             http=http.protocol,
             frame_bytes_max=PEER_MESSAGE_BYTES_MAX,
             unauthenticated=UnauthenticatedConnections(
-                files_max=FileBudget.of(config).main, rejections=rejections
+                files_max=FileBudget.of(config).main,
+                clients_max=config.client_connections_max,
+                rejections=rejections,
             ),
             fail=fail,
             tls=tls,

@@ -19,7 +19,7 @@ from kvorum_server.transport.unauthenticated import (
 HANDSHAKE_SECONDS = 5.0
 """Timeout for the TLS handshake, and for the first frame of a stream."""
 FIRST_REQUEST_SECONDS = 20.0
-"""Timeout for the first HTTP or gRPC request."""
+"""Timeout for the first HTTP/1.1 request."""
 
 CONNECTION_INFO = "kvorum.connection"
 """The key to pass to ``transport.get_extra_info()`` to get the client's :class:`Connection`. Only
@@ -52,7 +52,8 @@ class Connection:
         """The client's address and, after the TLS handshake, the user or node name from the
         client's certificate.
         """
-        self._entry = UnauthenticatedConnection(network_of(name[0]), drop)
+        self.network = network_of(name[0])
+        self._entry = UnauthenticatedConnection(self.network, drop)
         self._unauthenticated = unauthenticated
         self._tls_policy = tls_policy
         self._on_end = on_end
@@ -60,6 +61,15 @@ class Connection:
         self._timeout: asyncio.TimerHandle | None = None
         self.allow(HANDSHAKE_SECONDS)
         _drop(unauthenticated.enter(self._entry))
+
+    def start_tls(self) -> None:
+        """Record that the TLS handshake starts, and restart the timeout."""
+        self.allow(HANDSHAKE_SECONDS)
+        _drop(self._unauthenticated.start_tls(self._entry))
+
+    def start_http1(self) -> None:
+        """Record that the connection uses HTTP/1.1."""
+        _drop(self._unauthenticated.start_http1(self._entry))
 
     def reached(self, transport: asyncio.Transport) -> None:
         """Record that the connection is established, including the TLS handshake if any."""
@@ -108,9 +118,7 @@ class Connection:
             self._timeout = loop.call_later(seconds, self.drop)
 
     def cancel_timeout(self) -> None:
-        """Cancel the timer that closes the connection if no request arrives. Call this when the
-        first request has arrived.
-        """
+        """Cancel the timer that closes the connection if no request arrives."""
         if self._timeout is not None:
             self._timeout.cancel()
 
@@ -176,6 +184,7 @@ class TrackedProtocol(asyncio.Protocol):
         """
         self._has_started = True
         self._protocol.connection_made(transport)
+        self.connection.start_http1()
         if first:
             self._protocol.data_received(first)
 

@@ -17,18 +17,19 @@ from functools import partial
 from typing import Protocol
 
 from kvorum_proto.net.tls import Tls
-from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX
+from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX, TLS_SECONDS_MAX
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import HANDSHAKE_SECONDS, Connection, TrackedProtocol
 from kvorum_server.transport.framed_calls import FrameServer, Handler
+from kvorum_server.transport.handshake_queue import HandshakeQueue
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.protocol_detector import TLS_HANDSHAKE, Opening, ProtocolDetector
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 
-BACKLOG = 1024
+BACKLOG = 4096
 """The length of the kernel's accept queue."""
 ACCEPT_BATCH = 16
 """The connections accepted per event loop iteration. A small number lets a client send its first
@@ -36,6 +37,8 @@ request before newer unauthenticated connections displace it.
 """
 ACCEPT_RETRY_SECONDS = 0.1
 """The delay after ``accept`` failed for lack of file descriptors or memory."""
+PEEK_BYTES = 4096
+"""Enough for a TLS ClientHello."""
 NO_SUCH_FAMILY = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 """Errors to ignore: a host name may resolve to IPv6 addresses on a machine without IPv6."""
 
@@ -91,6 +94,7 @@ class Listener:
         self._tasks: set[asyncio.Task[None]] = set()
         self._opening: set[asyncio.Task[None]] = set()
         """The tasks in ``_tasks`` that wait for a first byte or a TLS handshake."""
+        self._handshakes = HandshakeQueue()
         self._ends: set[End] = set()
         self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
@@ -185,11 +189,17 @@ class Listener:
                 address,
                 unauthenticated=self._unauthenticated,
                 tls_policy=self._tls_policy,
-                drop=partial(_shut_down, accepted),
+                drop=partial(self._shut_down, accepted),
                 on_end=self._forget,
             )
             self._connections.add(connection)
             self._opening.add(self._spawn(self._open(accepted, connection)))
+
+    def _shut_down(self, accepted: socket.socket) -> None:
+        """Make the pending operations of a socket fail, so that its owner closes it."""
+        self._handshakes.remove(accepted)
+        with contextlib.suppress(OSError):
+            accepted.shutdown(socket.SHUT_RDWR)
 
     def _forget(self, connection: Connection) -> None:
         if connection in self._connections:
@@ -200,16 +210,29 @@ class Listener:
         """Perform the TLS handshake, if the client starts one, and start protocol detection."""
         detector = ProtocolDetector(connection, self)
         try:
-            await self._connect(accepted, detector)
+            await self._connect(accepted, connection, detector)
         except OSError:  # the client disconnected, or the TLS handshake failed
             connection.ended()
         else:
             self.keep(detector)
 
-    async def _connect(self, accepted: socket.socket, detector: ProtocolDetector) -> None:
+    async def _wait_for_tls(self, accepted: socket.socket, connection: Connection) -> bool:
+        """Return False if the client does not use TLS, or True when its handshake may start."""
+        first = await _peek(accepted)
+        if not first.startswith(TLS_HANDSHAKE):
+            return False
+        connection.allow(TLS_SECONDS_MAX)
+        if not await self._handshakes.add(accepted, connection.network, first):
+            raise ConnectionAbortedError
+        connection.start_tls()
+        return True
+
+    async def _connect(
+        self, accepted: socket.socket, connection: Connection, detector: ProtocolDetector
+    ) -> None:
         loop = asyncio.get_running_loop()
         try:
-            is_plain = self._tls is None or await _first_byte(accepted) != TLS_HANDSHAKE
+            is_plain = self._tls is None or not await self._wait_for_tls(accepted, connection)
         except BaseException:
             accepted.close()
             raise
@@ -301,18 +324,10 @@ async def _listen(host: str, port: int) -> list[socket.socket]:
     return sockets
 
 
-def _shut_down(connection: socket.socket) -> None:
-    """Make the pending reads and writes of a socket fail, so that its owner closes it."""
-    with contextlib.suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)
-
-
-async def _first_byte(connection: socket.socket) -> bytes:
-    """Wait for the first byte from the socket `connection`, and return it without consuming it.
-    Raise OSError if the socket cannot be read.
-    """
+async def _peek(connection: socket.socket) -> bytes:
+    """Wait for the first bytes of `connection`, and return them without consuming them."""
     with contextlib.suppress(BlockingIOError):
-        return connection.recv(1, socket.MSG_PEEK)
+        return connection.recv(PEEK_BYTES, socket.MSG_PEEK)
     loop = asyncio.get_running_loop()
     readable = loop.create_future()
     loop.add_reader(connection, _resolve, readable)
@@ -320,7 +335,7 @@ async def _first_byte(connection: socket.socket) -> bytes:
         await readable
     finally:
         loop.remove_reader(connection)
-    return connection.recv(1, socket.MSG_PEEK)
+    return connection.recv(PEEK_BYTES, socket.MSG_PEEK)
 
 
 def _resolve(waiting: "asyncio.Future[None]") -> None:

@@ -165,7 +165,6 @@ class ProtocolDetector(asyncio.Protocol):
             self._routes.serve_http(self._connection, self._transport, first)
         elif not any(method.startswith(first) for method in HTTP_METHODS):
             self._detach()
-            self._connection.allow(FIRST_REQUEST_SECONDS)
             self._routes.serve_http2(self._connection, self._transport, first)
 
     def _detach(self) -> None:

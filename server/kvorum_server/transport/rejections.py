@@ -15,7 +15,7 @@ class Limit(enum.Enum):
     """
 
     OPEN_FILES = "raise the hard limit on open files (LimitNOFILE or 'ulimit -Hn'), and restart"
-    PENDING_CONNECTIONS = "find the hosts that open connections without sending a request"
+    PENDING_CONNECTIONS = "find the hosts with unused connections, or raise client_connections_max"
     CLIENT_STREAMS = "close unused clients, or raise client_connections_max or user_connections_max"
     HTTP_CONNECTIONS = "find the HTTP clients that keep many requests open"
     DNS_CONNECTIONS = "raise dns_connections_max; a low limit on open files also reduces this limit"

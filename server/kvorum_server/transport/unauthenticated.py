@@ -1,8 +1,8 @@
-"""Limits the number and total memory of unauthenticated connections. This module performs no I/O.
+"""Limits the memory of unauthenticated connections. This module performs no I/O.
 
-A connection is unauthenticated until a handler accepts its first complete request. If there are too
-many, the oldest connection from the source (IPv4 address or IPv6 /64) with the most connections is
-closed. A flood from one source therefore does not lock out other clients.
+A connection is unauthenticated until a handler accepts its first complete request. At a limit, the
+oldest connection from the source (IPv4 address or IPv6 /64) with the most connections is closed. A
+flood from one source therefore does not lock out other clients.
 
 This module also limits the file descriptors of all incoming connections, authenticated or not, so
 that enough remain for the node's write-ahead log files.
@@ -15,7 +15,15 @@ from dataclasses import dataclass
 from kvorum_server.transport.rejections import Limit, Rejections
 
 UNAUTHENTICATED_MAX = 256
+"""The file descriptors reserved for unauthenticated connections, and the maximum number of those
+that use HTTP/1.1, whose server has few slots.
+"""
 UNAUTHENTICATED_BYTES_MAX = 64 << 20
+"""The limit on the buffered bytes of first requests."""
+PLAIN_OVERHEAD_BYTES, TLS_OVERHEAD_BYTES = 32 << 10, 128 << 10
+"""The memory of an idle connection, rounded up."""
+TLS_CONNECTIONS_MIN = 2048
+"""The limit on the total overhead allows at least this number of TLS connections."""
 
 
 @dataclass(slots=True, eq=False)
@@ -34,52 +42,82 @@ class UnauthenticatedConnection:
     """The number of bytes of this connection's first request that are held in memory. It is 0 once
     the client has authenticated.
     """
+    overhead_bytes: int = PLAIN_OVERHEAD_BYTES
     files: int = 1
 
 
-class UnauthenticatedConnections:
-    """Limits the number and memory use of unauthenticated connections, and the file descriptors of
-    all incoming connections.
+class _BySource:
+    """A set of connections, grouped by source network, oldest first."""
 
-    Call :meth:`enter` to register a new connection, and :meth:`buffer` to report its buffered
-    bytes. If a limit is exceeded, both methods return unauthenticated connections that the caller
-    must close. This object stops tracking those connections, and counts them in ``rejections``.
+    def __init__(self) -> None:
+        self.groups: dict[str, dict[UnauthenticatedConnection, None]] = {}
+        self.count = 0
+
+    def __contains__(self, connection: UnauthenticatedConnection) -> bool:
+        return connection in self.groups.get(connection.network, ())
+
+    def add(self, connection: UnauthenticatedConnection) -> None:
+        self.count += connection not in self
+        self.groups.setdefault(connection.network, {})[connection] = None
+
+    def discard(self, connection: UnauthenticatedConnection) -> None:
+        if connection in self:
+            self.count -= 1
+            del self.groups[connection.network][connection]
+            if not self.groups[connection.network]:
+                del self.groups[connection.network]
+
+    def oldest_of_busiest(self) -> UnauthenticatedConnection:
+        return next(iter(max(self.groups.values(), key=len)))
+
+
+class UnauthenticatedConnections:
+    """Limits the memory of unauthenticated connections, and the file descriptors of all.
+
+    Methods that return connections have evicted them at a limit. The caller must close them.
     """
 
     def __init__(
         self,
         *,
         files_max: int,
-        count_max: int = UNAUTHENTICATED_MAX,
+        clients_max: int = 0,
         bytes_max: int = UNAUTHENTICATED_BYTES_MAX,
         rejections: Rejections | None = None,
     ) -> None:
         self._rejections = rejections or Rejections()
         self._files_max = files_max
-        self._client_files_max = files_max - min(count_max, files_max // 4)
+        self._client_files_max = files_max - min(UNAUTHENTICATED_MAX, files_max // 4)
         """The maximum number of file descriptors for authenticated client connections. It is lower
         than `files_max`, so that other nodes, health checks and administrators can still connect.
         """
         self._authenticated_files = 0
-        self._count_max = count_max
+        self._overhead_bytes_max = max(clients_max, TLS_CONNECTIONS_MIN) * TLS_OVERHEAD_BYTES
+        self._overhead_bytes = 0
         self._bytes_max = bytes_max
-        self._networks: dict[str, dict[UnauthenticatedConnection, None]] = {}
-        """The unauthenticated connections, oldest first, grouped by the client's IPv4 address or
-        IPv6 /64 prefix.
-        """
-        self.count = 0
+        self._all, self._http1 = _BySource(), _BySource()
         self.buffered_bytes = 0
         self.files = 0
         """File descriptors used by all connections, authenticated or not."""
 
     def enter(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
-        """Start tracking the new `connection`. Return the connections that must be closed to stay
-        within the limits on connections, memory and file descriptors. The new connection may be one
-        of them.
-        """
-        self._networks.setdefault(connection.network, {})[connection] = None
-        self.count += 1
+        """Start tracking the new `connection`, which may itself be evicted."""
+        self._all.add(connection)
+        self._overhead_bytes += connection.overhead_bytes
         self.files += connection.files
+        return self._evict()
+
+    def start_tls(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
+        """Count the memory of the TLS state of `connection`."""
+        if connection in self._all:
+            self._overhead_bytes += TLS_OVERHEAD_BYTES - connection.overhead_bytes
+            connection.overhead_bytes = TLS_OVERHEAD_BYTES
+        return self._evict()
+
+    def start_http1(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
+        """Count `connection` against the limit for HTTP/1.1."""
+        if connection in self._all:
+            self._http1.add(connection)
         return self._evict()
 
     def buffer(
@@ -88,7 +126,7 @@ class UnauthenticatedConnections:
         """Record that `connection` has `size` bytes of received data in memory. Return the
         connections that must be closed to stay within the limits for unauthenticated connections.
         """
-        if self._is_unauthenticated(connection):
+        if connection in self._all:
             self.buffered_bytes += size - connection.buffered_bytes
             connection.buffered_bytes = size
         return self._evict()
@@ -105,13 +143,11 @@ class UnauthenticatedConnections:
         """Mark a connection as authenticated, so that it is not closed to make space for new ones.
         Idempotent.
         """
-        group = self._networks.get(connection.network, {})
-        if connection in group:
+        if connection in self._all:
+            self._all.discard(connection)
+            self._http1.discard(connection)
             self._authenticated_files += connection.files
-            del group[connection]
-            if not group:
-                del self._networks[connection.network]
-            self.count -= 1
+            self._overhead_bytes -= connection.overhead_bytes
             self.buffered_bytes -= connection.buffered_bytes
             connection.buffered_bytes = 0
 
@@ -124,23 +160,19 @@ class UnauthenticatedConnections:
         self._authenticated_files -= connection.files
         connection.files = 0
 
-    def _is_unauthenticated(self, connection: UnauthenticatedConnection) -> bool:
-        return connection in self._networks.get(connection.network, {})
-
     def _evict(self) -> list[UnauthenticatedConnection]:
         evicted = []
-        while self.count and (
-            self.count > self._count_max
-            or self.buffered_bytes > self._bytes_max
-            or self.files > self._files_max
-        ):
-            if self.buffered_bytes > self._bytes_max:
-                group = max(self._networks.values(), key=_buffered_bytes)
-                victim = max(group, key=lambda connection: connection.buffered_bytes)
-            else:
-                largest = max(self._networks, key=lambda network: len(self._networks[network]))
-                victim = next(iter(self._networks[largest]))
+        while self._all.count:
             lacks_files = self.files > self._files_max
+            if self.buffered_bytes > self._bytes_max:
+                group = max(self._all.groups.values(), key=_buffered_bytes)
+                victim = max(group, key=lambda connection: connection.buffered_bytes)
+            elif self._http1.count > UNAUTHENTICATED_MAX:
+                victim = self._http1.oldest_of_busiest()
+            elif lacks_files or self._overhead_bytes > self._overhead_bytes_max:
+                victim = self._all.oldest_of_busiest()
+            else:
+                break
             self._rejections.add(Limit.OPEN_FILES if lacks_files else Limit.PENDING_CONNECTIONS)
             self.leave(victim)
             evicted.append(victim)

@@ -14,7 +14,7 @@ from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import UNARY_CALLS_PER_CONNECTION
 from kvorum_server.transport.call_guard import CallGuard
-from kvorum_server.transport.connection import FIRST_REQUEST_SECONDS, Connection
+from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.http2.budgets import ReplyBudget
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.http2.task_call import Tasks
@@ -180,7 +180,6 @@ class GrpcServer:
                 tls_policy=TlsPolicy(),
                 drop=transport.abort,
             )
-            connection.allow(FIRST_REQUEST_SECONDS)
             protocol = self._http2.serve(connection, transport, b"")
             protocol.lost.add_done_callback(lambda _: connection.ended())
 

@@ -132,3 +132,13 @@ def test_invalid_endpoint_is_rejected(text: str) -> None:
 def test_endpoints_are_deduplicated_in_order() -> None:
     assert parse_endpoints("b:1,a:1, b:1") == ("b:1", "a:1")
     assert len(parse_endpoints(DEFAULT_ENDPOINTS)) == 3
+
+
+@pytest.mark.parametrize(("seconds", "jitter", "delay"), [(0, 1, 0.01), (9, 1, 1), (9, 0.3, 0.3)])
+def test_slow_failure_to_connect_causes_long_backoff_with_jitter(
+    seconds: float, jitter: float, delay: float
+) -> None:
+    link = directory().link("a:1")
+    link.become_opening(0.0)
+    link.become_idle("timed out", seconds, jitter)
+    assert link.retry_at == pytest.approx(seconds + delay)

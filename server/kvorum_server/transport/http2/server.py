@@ -65,6 +65,8 @@ class Http2Server:
         """Start serving HTTP/2 on `transport`, and return the new asyncio protocol. `first` holds
         the bytes that were already received.
         """
+        # gRPC clients keep unused connections, and reopen closed ones. Pings detect dead clients.
+        connection.cancel_timeout()
         protocol = Http2Protocol(self, connection)
         transport.set_protocol(protocol)
         protocol.connection_made(transport)

@@ -3,6 +3,7 @@
 import pytest
 
 from kvorum_server.transport.unauthenticated import (
+    UNAUTHENTICATED_MAX,
     UnauthenticatedConnection,
     UnauthenticatedConnections,
 )
@@ -11,10 +12,8 @@ from kvorum_server.transport.unauthenticated import (
 class TrackerHarness:
     """Named unauthenticated connections in a tracker with small limits."""
 
-    def __init__(self, *, files_max: int = 100, count_max: int = 4, bytes_max: int = 100):
-        self.tracker = UnauthenticatedConnections(
-            files_max=files_max, count_max=count_max, bytes_max=bytes_max
-        )
+    def __init__(self, *, files_max: int = 100, bytes_max: int = 100):
+        self.tracker = UnauthenticatedConnections(files_max=files_max, bytes_max=bytes_max)
         self.connections: dict[str, UnauthenticatedConnection] = {}
 
     def enter(self, name: str, network: str) -> list[str]:
@@ -27,31 +26,40 @@ class TrackerHarness:
 
 
 def test_oldest_connection_of_busiest_source_is_evicted() -> None:
-    harness = TrackerHarness()
+    harness = TrackerHarness(files_max=4)
     harness.enter("quiet", "10.0.0.1")
     for number in range(3):
         assert harness.enter(f"flood {number}", "10.0.0.2") == []
     assert harness.enter("new", "10.0.0.3") == ["flood 0"]
     assert harness.enter("flood 3", "10.0.0.2") == ["flood 1"]
-    assert harness.tracker.count == 4
+    assert harness.tracker.files == 4
 
 
-def test_authenticated_connection_does_not_count_toward_limit() -> None:
-    harness = TrackerHarness()
-    for number in range(4):
+@pytest.mark.parametrize(
+    ("has_tls", "clients_max", "kept"), [(False, 1, 8192), (True, 1, 2048), (True, 3000, 3000)]
+)
+def test_idle_connections_are_limited_by_memory(has_tls: bool, clients_max: int, kept: int) -> None:
+    tracker = UnauthenticatedConnections(files_max=1 << 16, clients_max=clients_max)
+    for _ in range(kept + 10):
+        tracker.enter(connection := UnauthenticatedConnection("10.0.0.1", lambda: None))
+        if has_tls:
+            tracker.start_tls(connection)
+    assert tracker.files == kept
+
+
+def test_http1_limit_spares_authenticated_connections_and_other_protocols() -> None:
+    harness = TrackerHarness(files_max=1000)
+    tracker, evicted = harness.tracker, []
+    harness.enter("grpc", "10.0.0.1")
+    for number in range(UNAUTHENTICATED_MAX + 2):
         harness.enter(str(number), "10.0.0.1")
-        harness.tracker.mark_authenticated(harness.connections[str(number)])
-        harness.tracker.mark_authenticated(harness.connections[str(number)])
-    assert harness.enter("new", "10.0.0.1") == []
-    assert (harness.tracker.count, harness.tracker.files) == (1, 5)
+        evicted += tracker.start_http1(harness.connections[str(number)])
+        tracker.mark_authenticated(harness.connections["0"])
+    assert harness.names(evicted) == ["1"]
     for one in harness.connections.values():
-        harness.tracker.leave(one)
-        harness.tracker.leave(one)
-    assert (harness.tracker.count, harness.tracker.files, harness.tracker.buffered_bytes) == (
-        0,
-        0,
-        0,
-    )
+        tracker.leave(one)
+        tracker.leave(one)
+    assert tracker.files == 0
 
 
 def test_largest_buffer_is_evicted_at_memory_limit() -> None:
