@@ -200,6 +200,7 @@ tests:
     input_series:
       - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "0.1e9x214 50e9x20"}
       - {series: 'kvorum_check{job="kvorum", instance="n2", check="disk"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_check{job="kvorum", instance="n3", check="sync"}', values: "1x4 0x209 1x20"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.1"}', values: "0+90x214 19360+100x20"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.25"}', values: "0+100x235"}
       - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="+Inf"}', values: "0+100x235"}
@@ -209,6 +210,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n2"}', value: 1}
           - {labels: '{alertname="KvorumDiskFull", severity="critical", job="kvorum", instance="n2", check="disk"}', value: 1}
+          - {labels: '{alertname="KvorumDiskHung", severity="critical", job="kvorum", instance="n3", check="sync"}', value: 1}
           - {labels: '{alertname="KvorumSlowSyncs", severity="warning", job="kvorum", instance="n1"}', value: 1}
       - {expr: *now, eval_time: 3h45m, exp_samples: []}
 

@@ -83,7 +83,7 @@ groups:
             lost.
           manual: docs/operate/cluster.md#replace-a-failed-node
       - alert: KvorumNodeNotReady
-        expr: kvorum_check{check!="disk"} == 0
+        expr: kvorum_check{check!~"disk|sync"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -200,6 +200,15 @@ groups:
             Free space is below disk_reserve_bytes. If this affects a quorum of nodes, writes are
             rejected. Free some space, or delete keys and run 'kvorum compact --keep 1 --reclaim'.
           manual: docs/operate/troubleshooting.md#the-disk-is-full
+      - alert: KvorumDiskHung
+        expr: kvorum_check{check="sync"} == 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs"
+          description: >-
+            A sync of the log has taken five seconds or more, so the node cannot vote or store
+            writes. Repair the disk or replace the node before you stop another one.
+          manual: docs/operate/troubleshooting.md#a-disk-is-slow-or-hangs
       - alert: KvorumDiskFilling
         # Extrapolates only a sustained loss of free space. A loss over several hours is projected one
         # day ahead, and a loss over one hour is projected two hours ahead. A single import or backup

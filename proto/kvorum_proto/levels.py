@@ -80,6 +80,8 @@ TXN_QUERY_LEVEL: Final = 6
 
 # Release 0.5
 
+FITNESS_LEVEL: Final = 7
+"""Nodes exchange ``FitnessReport`` messages, and an unfit leader hands over."""
 FORMAT_4_LEVEL: Final = 7
 """Rows are marked as format 4, so that 0.4 rejects a state that it would apply differently."""
 SWEEP_BUDGET_LEVEL: Final = 7

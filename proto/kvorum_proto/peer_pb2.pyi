@@ -137,7 +137,7 @@ class PeerFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., bootstrap: _Optional[_Union[Bootstrap, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[Envelope, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[InitialMember, _Mapping]]] = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., refusal: _Optional[str] = ..., heartbeat_requests: _Optional[_Union[HeartbeatRequests, _Mapping]] = ..., heartbeat_responses: _Optional[_Union[HeartbeatResponses, _Mapping]] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("group", "source_replica", "target_replica", "pre_vote_request", "pre_vote_response", "vote_request", "vote_response", "append_request", "append_response", "timeout_now", "farewell", "snapshot_chunk", "snapshot_response", "replica_removed", "group_call", "state_hash", "state_damage", "snapshot_wanted", "committed", "group_answer", "log_request", "log_response", "read_index_request", "read_index_response")
+    __slots__ = ("group", "source_replica", "target_replica", "pre_vote_request", "pre_vote_response", "vote_request", "vote_response", "append_request", "append_response", "timeout_now", "farewell", "snapshot_chunk", "snapshot_response", "replica_removed", "group_call", "state_hash", "state_damage", "snapshot_wanted", "committed", "group_answer", "log_request", "log_response", "read_index_request", "read_index_response", "fitness_report")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SOURCE_REPLICA_FIELD_NUMBER: _ClassVar[int]
     TARGET_REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -162,6 +162,7 @@ class Envelope(_message.Message):
     LOG_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     READ_INDEX_REQUEST_FIELD_NUMBER: _ClassVar[int]
     READ_INDEX_RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    FITNESS_REPORT_FIELD_NUMBER: _ClassVar[int]
     group: int
     source_replica: int
     target_replica: int
@@ -186,7 +187,8 @@ class Envelope(_message.Message):
     log_response: LogResponse
     read_index_request: ReadIndexRequest
     read_index_response: ReadIndexResponse
-    def __init__(self, group: _Optional[int] = ..., source_replica: _Optional[int] = ..., target_replica: _Optional[int] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., farewell: _Optional[_Union[Farewell, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_response: _Optional[_Union[SnapshotResponse, _Mapping]] = ..., replica_removed: _Optional[_Union[ReplicaRemoved, _Mapping]] = ..., group_call: _Optional[_Union[GroupCall, _Mapping]] = ..., state_hash: _Optional[_Union[StateHash, _Mapping]] = ..., state_damage: _Optional[_Union[StateDamage, _Mapping]] = ..., snapshot_wanted: _Optional[_Union[SnapshotWanted, _Mapping]] = ..., committed: _Optional[_Union[Committed, _Mapping]] = ..., group_answer: _Optional[_Union[GroupAnswer, _Mapping]] = ..., log_request: _Optional[_Union[LogRequest, _Mapping]] = ..., log_response: _Optional[_Union[LogResponse, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_response: _Optional[_Union[ReadIndexResponse, _Mapping]] = ...) -> None: ...
+    fitness_report: FitnessReport
+    def __init__(self, group: _Optional[int] = ..., source_replica: _Optional[int] = ..., target_replica: _Optional[int] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., farewell: _Optional[_Union[Farewell, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_response: _Optional[_Union[SnapshotResponse, _Mapping]] = ..., replica_removed: _Optional[_Union[ReplicaRemoved, _Mapping]] = ..., group_call: _Optional[_Union[GroupCall, _Mapping]] = ..., state_hash: _Optional[_Union[StateHash, _Mapping]] = ..., state_damage: _Optional[_Union[StateDamage, _Mapping]] = ..., snapshot_wanted: _Optional[_Union[SnapshotWanted, _Mapping]] = ..., committed: _Optional[_Union[Committed, _Mapping]] = ..., group_answer: _Optional[_Union[GroupAnswer, _Mapping]] = ..., log_request: _Optional[_Union[LogRequest, _Mapping]] = ..., log_response: _Optional[_Union[LogResponse, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_response: _Optional[_Union[ReadIndexResponse, _Mapping]] = ..., fitness_report: _Optional[_Union[FitnessReport, _Mapping]] = ...) -> None: ...
 
 class Entry(_message.Message):
     __slots__ = ("index", "term", "kind", "stamp", "level", "payload")
@@ -399,6 +401,20 @@ class ReadIndexRequest(_message.Message):
     boot: int
     counter: int
     def __init__(self, term: _Optional[int] = ..., boot: _Optional[int] = ..., counter: _Optional[int] = ...) -> None: ...
+
+class FitnessReport(_message.Message):
+    __slots__ = ("sync_ms", "is_slow", "lacks_accounts", "links", "valid_ms")
+    SYNC_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_SLOW_FIELD_NUMBER: _ClassVar[int]
+    LACKS_ACCOUNTS_FIELD_NUMBER: _ClassVar[int]
+    LINKS_FIELD_NUMBER: _ClassVar[int]
+    VALID_MS_FIELD_NUMBER: _ClassVar[int]
+    sync_ms: int
+    is_slow: bool
+    lacks_accounts: bool
+    links: int
+    valid_ms: int
+    def __init__(self, sync_ms: _Optional[int] = ..., is_slow: bool = ..., lacks_accounts: bool = ..., links: _Optional[int] = ..., valid_ms: _Optional[int] = ...) -> None: ...
 
 class ReadIndexResponse(_message.Message):
     __slots__ = ("term", "boot", "counter", "index")

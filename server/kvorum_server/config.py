@@ -294,7 +294,7 @@ class Config:
     watch_silence_ms_max: int = _option(
         5000,
         "Time without contact to the leader after which a replica ends its watches, so that "
-        "clients resume them on another node.",
+        "clients resume them on another node. At least 16 heartbeat intervals are used.",
         1,
     )
 
@@ -561,6 +561,23 @@ class Config:
     def election_timeout_ms(self) -> int:
         """The shortest election timeout in milliseconds."""
         return self.election_ticks_min * self.tick_ms
+
+    @property
+    def slow_sync_ticks(self) -> int:
+        """The duration of a sync from which a disk counts as slow."""
+        return max(3, self.election_ticks_min // 2)
+
+    @property
+    def normal_staleness_ms(self) -> int:
+        """A bound that the provable staleness of a healthy follower stays below. The proof takes
+        three heartbeats, and an idle leader sends them at half the rate.
+        """
+        return 8 * self.heartbeat_ticks * self.tick_ms
+
+    @property
+    def watch_lag_ms_max(self) -> int:
+        """The staleness up to which a follower is current enough for watches."""
+        return max(self.watch_silence_ms_max // 2, self.normal_staleness_ms)
 
 
 def _check_tls(config: Config) -> None:

@@ -31,6 +31,8 @@ class Ticked:
     """The total size of the file system that holds the data directory, or 0 if unknown."""
     retained_bytes: int = 0
     """The size of the log segments that are retained for lagging followers."""
+    sync_ticks: int = 0
+    """See ``LogWriter.sync_ticks``."""
 
 
 @dataclass(slots=True)

@@ -587,6 +587,29 @@ class GroupAnswer:
     result: bytes
 
 
+@dataclass(slots=True, unsafe_hash=True)
+class FitnessReport:
+    """How well the sending node can lead (see ``multigroup/fitness.py``)."""
+
+    sync_ms: Final[int]
+    is_slow: Final[bool]
+    lacks_accounts: Final[bool]
+    """Whether the node will soon reject requests, because its accounts are becoming stale."""
+    links: Final[int]
+    """The number of peers from which the node receives reports."""
+    valid_ms: Final[int]
+    """The time after which the link counts as broken, unless another report arrives."""
+
+    def __init__(
+        self, sync_ms: int, is_slow: bool, lacks_accounts: bool, links: int, valid_ms: int
+    ) -> None:
+        self.sync_ms = sync_ms
+        self.is_slow = is_slow
+        self.lacks_accounts = lacks_accounts
+        self.links = links
+        self.valid_ms = valid_ms
+
+
 ConsensusMessage = (
     PreVoteRequest
     | PreVoteResponse
@@ -616,6 +639,7 @@ Message = (
     | SnapshotWanted
     | GroupCall
     | GroupAnswer
+    | FitnessReport
 )
 """All types of message that an Envelope can contain."""
 

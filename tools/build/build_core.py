@@ -20,6 +20,7 @@ MODULES = (
         "multigroup/access",
         "multigroup/checkpoints",
         "multigroup/cluster_view",
+        "multigroup/fitness",
         "multigroup/group_requests",
         "multigroup/replica_manager",
     ),

@@ -77,7 +77,7 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
     """Compute how many more nodes can fail, as `kvorum status` does.
 
     The weakest group decides. Learners do not count, nor do voters that are unreachable from this
-    client or from their leader, have a full disk or are rebuilding their state.
+    client or from their leader, have a full, slow or hung disk, or are rebuilding their state.
 
     Args:
         cluster: The result of `AsyncClient.cluster_status`.
@@ -92,11 +92,16 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
             print("do not restart a node now:", tolerance.text)
     """
     unavailable, spares = _missing_partitions(cluster), []
+    stalled = {
+        node.name
+        for node in cluster.nodes
+        if any(alarm.startswith(("disk hangs", "disk slow")) for alarm in node.alarms)
+    }
     for group, state, leader in _voters(cluster):
         if leader is None:
             unavailable.append(group)
             continue
-        spares.append(max(0, len(state.alive) - state.needed))
+        spares.append(max(0, len(set(state.alive) - stalled) - state.needed))
         # Only the leader's number covers broken links and both halves of a joint configuration.
         if leader.spare_voters is not None:
             spares.append(leader.spare_voters)
@@ -249,7 +254,9 @@ def _responding(names: Sequence[str]) -> str:
 
 def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
     for alarm in node.alarms:
-        severity: Severity = "warning" if alarm.startswith("disk full") else "critical"
+        severity: Severity = (
+            "warning" if alarm.startswith(("disk full", "disk slow")) else "critical"
+        )
         yield Problem(severity, f"{node.name}: {alarm}", "")
     if node.disk_free_bytes < FREE_BYTES_MIN:
         free = f"{node.disk_free_bytes / (1 << 20):,.0f} MiB"

@@ -45,7 +45,7 @@ class Candidate:
         # term of every replica that requests a pre-vote from it.
         if not self.is_pre_vote and core.replica not in self.votes:
             core.elapsed = 0
-        if core.elapsed < core.timeout:
+        if core.elapsed < core.timeout + core.election_delay:
             return False
         if core.may_campaign():
             core.campaign(connection_lost=self.connection_lost)

@@ -69,6 +69,12 @@ class ConsensusCore:
     disk_full: bool
     """Set by the caller if this node's disk is full. Sent in heartbeats and their responses."""
 
+    slow_ticks: int
+    """The duration of this node's syncs if its disk is slow, otherwise 0; set by the node."""
+
+    peers_are_slow: bool
+    """Whether this node's disk and those of all other nodes are slow; set by the node."""
+
     watched: bool
     """Whether clients watch this replica; set by the node. The leader sends a watched follower new
     commit indexes without waiting for the next heartbeat.
@@ -129,7 +135,8 @@ class ConsensusCore:
         self.reads = ReadRounds(boot)
         self.follower_reads = FollowerReads(boot)
         self.freshness = Freshness()
-        self.disk_full = False
+        self.disk_full = self.peers_are_slow = False
+        self.slow_ticks = 0
         self.watched = False
         self.rebuilding = rebuilding
         self.now_ms = 0
@@ -192,6 +199,15 @@ class ConsensusCore:
         restarts the timeout first.
         """
         return self.ticks + self.timeout - self.elapsed
+
+    @property
+    def election_delay(self) -> int:
+        """The ticks that a slow disk adds to the election timeout.
+
+        A faster voter then campaigns first. If all disks are slow, the votes have time to become
+        durable, each behind a sync that is already running.
+        """
+        return 4 * self.slow_ticks
 
     def advance_to(self, ticks: int) -> None:
         """Set this replica's count of elapsed timer ticks to `ticks`, without running any timers.
@@ -333,6 +349,8 @@ class ConsensusCore:
         The caller must first allow a short, random time for reconnecting.
         """
         self.disconnected.add(replica)
+        if self.slow_ticks and not self.peers_are_slow:
+            return
         if isinstance(self.state, Follower) and self.leader == replica and self.may_campaign():
             self.campaign(connection_lost=True)
 
@@ -540,12 +558,6 @@ class ConsensusCore:
     def fresh_at(self) -> int:
         """The latest time (ms) at which the applied state was provably current, or 0."""
         return self.freshness.fresh_at(self._applied)
-
-    def is_following(self, staleness_ms_max: int) -> bool:
-        """Return whether this replica follows a leader and is at most `staleness_ms_max` stale."""
-        if self.leader is None or self.leader == self.replica:
-            return False
-        return self.fresh_at > 0 and self.now_ms - self.fresh_at <= staleness_ms_max
 
     def is_caught_up(self, lag_ms_max: int) -> bool:
         """Estimate whether the entries committed more than `lag_ms_max` ago are applied. A leader

@@ -75,7 +75,7 @@ class Follower:
         if is_overdue:
             core.output.reads += reads.reject_all()
         timeout = core.timeout * (REBUILDING_WAIT_TIMEOUTS if core.rebuilding else 1)
-        if core.elapsed < timeout or not core.has_vote():
+        if core.elapsed < timeout + core.election_delay or not core.has_vote():
             return is_overdue
         core.campaign(connection_lost=core.leader in core.disconnected)
         return True
@@ -117,6 +117,8 @@ class Follower:
         core = self.core
         # A replica with a full disk receives no entries.
         if not core.has_leader_contact or core.leader in core.disconnected or core.disk_full:
+            return False
+        if core.slow_ticks:  # entries are applied only once they are durable
             return False
         core.follower_reads.waiting.append(token)
         self._request_read_index()

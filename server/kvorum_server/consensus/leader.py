@@ -644,7 +644,8 @@ class Leader:
         if idle or log.durable != self._durable or self.core.disk_full or not self.followers:
             self._durable, self._durable_at = log.durable, self.core.ticks
         waited = self.core.ticks - self._durable_at
-        return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
+        is_stalled = waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
+        return is_stalled and not self.core.peers_are_slow
 
     def _hand_over(self, progress: Progress) -> None:
         """Send TimeoutNow to the transfer's target, once it has all entries and this leader has
@@ -653,9 +654,8 @@ class Leader:
         core = self.core
         assert self.transferee is not None, "no leader transfer is in progress"
         last = core.log.last_index
-        # A leader with a full disk or without its state machine data cannot apply entries, so it
-        # must not wait until they are applied.
-        can_apply = not (core.disk_full or core.rebuilding)
+        is_outpaced = core.slow_ticks > 0 and core.commit > core.log.durable
+        can_apply = not (core.disk_full or core.rebuilding or is_outpaced)
         # Clients get an unknown outcome for commands that are still unapplied when the term ends.
         if progress.matched == last and (core.applied_index == last or not can_apply):
             core.send(self.transferee, TimeoutNow(core.term))

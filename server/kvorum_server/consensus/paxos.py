@@ -152,7 +152,7 @@ class LogRecovery(Candidate):
         timeout, campaign again.
         """
         core = self.core
-        if core.elapsed >= core.timeout:
+        if core.elapsed >= core.timeout + core.election_delay:
             return super().tick()
         if core.ticks % core.config.heartbeat_ticks == 0:
             self.request_entries(core.log.last_index, core.log.last_term)

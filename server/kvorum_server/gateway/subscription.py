@@ -32,10 +32,10 @@ PROGRESS_RETRY_SECONDS: Final = 0.01
 
 def has_current_replica(manager: ReplicaManager, group: int) -> bool:
     """Return whether this node has a replica of `group` that keeps up with its leader."""
-    if not has_leader_contact(manager, group):
+    replica = manager.replicas.get(group)
+    if replica is None or (replica.is_outpaced and not replica.is_leader):
         return False
-    replica, lag_ms_max = manager.replicas[group], manager.config.watch_silence_ms_max // 2
-    return replica.is_leader or replica.consensus.is_following(lag_ms_max)
+    return replica.is_current(manager.config.watch_lag_ms_max)
 
 
 def has_leader_contact(manager: ReplicaManager, group: int) -> bool:

@@ -43,11 +43,10 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 STALE_MS_MAX = 10_000
-"""The time, in milliseconds, for which a node may use its local copy of the users and permissions
-without confirming that the copy is current. After that, the node rejects requests if auth is
-enabled.
+"""How long a node uses accounts that it cannot confirm, but at least ``STALE_TIMEOUTS`` maximum
+election timeouts.
 """
-FRESH_MS = 1000
+STALE_TIMEOUTS = 10
 RENEWALS_MAX = 1000
 """The number of token renewals in one command. A further token is renewed at its next use."""
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
@@ -97,7 +96,8 @@ class Access:
         """
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
-        if replica is not None and (replica.is_leader or replica.consensus.is_following(FRESH_MS)):
+        fresh_ms = max(self._stale_ms_max // STALE_TIMEOUTS, self.config.normal_staleness_ms)
+        if replica is not None and replica.is_current(fresh_ms):
             self._fresh_at = now
         elif self.is_enforced and not self._is_stale:
             self._readable_revisions = {
@@ -138,7 +138,23 @@ class Access:
     def _is_stale(self) -> bool:
         if self._accounts is None or self._fresh_at is None:
             return True
-        return self._now - self._fresh_at > STALE_MS_MAX
+        return self._now - self._fresh_at > self._stale_ms_max
+
+    @property
+    def _stale_ms_max(self) -> int:
+        config = self.config
+        return max(STALE_MS_MAX, STALE_TIMEOUTS * config.election_ticks_max * config.tick_ms)
+
+    @property
+    def rejects_all(self) -> bool:
+        """Whether requests are rejected because the accounts are stale."""
+        return self._is_stale and self.is_enforced
+
+    @property
+    def is_becoming_stale(self) -> bool:
+        """Whether the accounts are needed, and have been unconfirmed for longer than a failover."""
+        is_late = self._fresh_at is None or self._now - self._fresh_at > self._stale_ms_max // 4
+        return is_late and self.is_enforced
 
     @property
     def log_time(self) -> int:

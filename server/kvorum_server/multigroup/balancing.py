@@ -12,6 +12,7 @@ from collections.abc import Collection
 from kvorum_proto.command_pb2 import Submission
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
+from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import hand_over, reachable
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.placement.planner import Targets, next_changes, ring_nodes, target_nodes
@@ -33,7 +34,8 @@ starts at ``preferred_leader_wait_ms`` and doubles after each failed transfer.
 class Balancing:
     """Spreads replicas and leaders evenly across nodes. ``peers`` is the set of connected nodes."""
 
-    def __init__(self, *, config: Config, peers: Collection[NodeId]) -> None:
+    def __init__(self, *, config: Config, peers: Collection[NodeId], fitness: Fitness) -> None:
+        self._fitness = fitness
         self._config = config
         self._peers = peers
         self._ticks = 0
@@ -132,7 +134,7 @@ class Balancing:
         """Transfer the leadership of `replica` to the node `successor`, if that node has been
         healthy for at least ``preferred_leader_wait_ms``.
 
-        Healthy means connected, caught up, with free disk space, and neither draining nor leaving.
+        Healthy means connected, fit, caught up, with free space, and neither draining nor leaving.
         The wait keeps a flapping node from taking over each time it returns, and it doubles after
         each failed transfer. A node transfers one group at a time, because a group rejects commands
         during its transfer.
@@ -159,7 +161,7 @@ class Balancing:
         self._failed_transfers.pop(group, None)
 
     def _is_healthy(self, successor: NodeId, replica: Replica, catalog: CatalogMachine) -> bool:
-        if successor not in self._peers:
+        if successor not in self._peers or not self._fitness.may_lead(successor):
             return False
         # A new catalog leader may not have applied the successor's join yet.
         member = catalog.roster.members.get(successor)

@@ -47,7 +47,7 @@ responses are slow, the interval grows to twice the latest response time.
 
 CALL_TIMEOUT_TICKS = 120
 """The number of ticks after which an unanswered request to a Raft group's leader is forgotten. A
-later response is ignored.
+later response is ignored. Long election timeouts extend it.
 
 This is longer than ``RETRY_TICKS_MIN`` because a response can take two round trips on a slow
 network: one to the leader, and one from the leader to its followers.
@@ -94,6 +94,7 @@ class GroupRequests:
         self,
         *,
         identity: NodeId,
+        election_ticks: int,
         directory: ClusterView,
         peers: Collection[NodeId],
         activate: Callable[["Replica"], object],
@@ -101,6 +102,7 @@ class GroupRequests:
         """Start with no pending requests. `activate` is a callback that marks a replica as having
         work, so that the ReplicaManager processes it.
         """
+        self._timeout_ticks = max(CALL_TIMEOUT_TICKS, 3 * election_ticks)
         self._activate = activate
         self._identity = identity
         self._directory = directory
@@ -133,7 +135,7 @@ class GroupRequests:
             if not call.is_overdue:
                 call.is_overdue = True
                 self._leaders.pop(call.group, None)
-            if age >= CALL_TIMEOUT_TICKS:
+            if age >= self._timeout_ticks:
                 del self._calls[number]
         for name in [name for name, at in self._deferred_requests.items() if at <= self._ticks]:
             del self._deferred_requests[name]
@@ -259,7 +261,7 @@ class GroupRequests:
         # Aim for twice the response time. The interval rises immediately, but falls by at most one
         # tick per response.
         wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
-        self._retry_ticks = min(wanted, CALL_TIMEOUT_TICKS)
+        self._retry_ticks = min(wanted, self._timeout_ticks)
 
     # --- Incoming calls ---
 

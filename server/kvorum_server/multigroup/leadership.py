@@ -5,6 +5,7 @@ A node transfers leadership in these cases:
 - It is shutting down.
 - Its disk is full.
 - It has no usable copy of the cluster's metadata, for example while that copy is being rebuilt.
+- Another node is fitter (see ``fitness.py``).
 - An operator requests the transfer.
 - Another node should lead so that the load is balanced (see ``balancing.py``).
 """

@@ -27,6 +27,7 @@ from kvorum_server.consensus.quorum import keeps_serving
 from kvorum_server.events import JoinRequested
 from kvorum_server.multigroup.balancing import Balancing
 from kvorum_server.multigroup.cluster_view import ClusterView
+from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.group_requests import GroupRequests
 from kvorum_server.multigroup.leadership import hand_over, reachable
 from kvorum_server.multigroup.reconcile import next_step
@@ -90,6 +91,7 @@ class MembershipManager:
         replicas: ReplicaRegistry,
         directory: ClusterView,
         peers: Collection[NodeId],
+        fitness: Fitness,
         calls: GroupRequests,
         secrets: SecretSource,
     ) -> None:
@@ -100,7 +102,7 @@ class MembershipManager:
         self._replicas = replicas
         self._directory = directory
         self._peers = peers
-        self._balancing = Balancing(config=config, peers=peers)
+        self._balancing = Balancing(config=config, peers=peers, fitness=fitness)
         self.address = ""
         """The address to store for this node in the cluster's member list. If it is empty, the
         stored address is kept.

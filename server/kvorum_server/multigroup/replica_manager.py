@@ -44,6 +44,7 @@ from kvorum_server.kv.lease import timestamp_command
 from kvorum_server.multigroup.access import Access
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.cluster_view import ClusterView
+from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.group_requests import GroupRequests
 from kvorum_server.multigroup.history_cleanup import HistoryCleanup
 from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
@@ -68,6 +69,7 @@ from kvorum_server.storage.recovery import Recovered
 from kvorum_server.types import (
     CATALOG_GROUP,
     Envelope,
+    FitnessReport,
     GroupAnswer,
     GroupCall,
     GroupId,
@@ -103,6 +105,7 @@ class ReplicaManager:
         """Whether the cluster's initial settings are durable, so that they may be sent to peers."""
         self.disk_full = self.stopping = self._engine_is_behind = self._retention_is_stale = False
         self.peers: set[NodeId] = set()
+        self.fitness = Fitness(config, self.peers)
         self._plaintext_peers = PlaintextPeers()
         self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
         self._now = 0
@@ -124,6 +127,7 @@ class ReplicaManager:
         self.directory = ClusterView(self.replicas)
         self._group_requests = GroupRequests(
             identity=self.identity,
+            election_ticks=config.election_ticks_max,
             directory=self.directory,
             peers=self.peers,
             activate=self._activate,
@@ -134,6 +138,7 @@ class ReplicaManager:
             replicas=self._replicas,
             directory=self.directory,
             peers=self.peers,
+            fitness=self.fitness,
             calls=self._group_requests,
             secrets=randomness,
         )
@@ -470,6 +475,9 @@ class ReplicaManager:
             if request is not None:
                 self._handle(request, outbox)
             return
+        if isinstance(envelope.message, FitnessReport):
+            self.fitness.receive(peer, envelope.message, self._replicas.ticks)
+            return
         replica = self.replicas.get(envelope.group)
         target = envelope.target_replica
         is_gone = self._replicas.is_gone(envelope.group, target)
@@ -578,6 +586,7 @@ class ReplicaManager:
             self.checkpoints.after_flush(lambda _: None)
         self._replicas.ticks += 1
         self.access.tick(self._now)
+        self._update_fitness(tick.sync_ticks, outbox)
         self._watches.reauthorize(outbox)
         self._group_requests.tick()
         sending = sum(replica.transfers.is_sending for replica in self.replicas.values())
@@ -609,12 +618,27 @@ class ReplicaManager:
         if self.stopping:
             self._hand_over()
         else:
+            for replica in self.fitness.hand_over(self.replicas, outbox):
+                self._activate(replica)
             for replica in self._membership.tick(outbox):
                 if replica.consensus.has_ready() or replica.requests.has_new:
                     self._activate(replica)
             for group, replica in list(self._active.items()):
                 if self.replicas.get(group) is not replica:
                     del self._active[group]
+
+    def _update_fitness(self, sync_ticks: int, outbox: Outbox) -> None:
+        fitness = self.fitness
+        was_slow = fitness.own.is_slow
+        fitness.update(self._replicas.ticks, sync_ticks, self.access.is_becoming_stale)
+        fitness.send(self._now, self._level, outbox)
+        is_slow = fitness.own.is_slow
+        if is_slow or was_slow:
+            peers_are_slow = is_slow and fitness.peers_are_slow
+            for replica in self.replicas.values():
+                replica.consensus.slow_ticks = sync_ticks if is_slow else 0
+                replica.consensus.peers_are_slow = peers_are_slow
+                replica.is_outpaced = fitness.stays_slow and not peers_are_slow
 
     def _transfer(self, group: GroupId, target: NodeId | None) -> None:
         replica = self.replicas.get(group)
@@ -643,7 +667,10 @@ class ReplicaManager:
 
     def _hand_over(self) -> None:
         """Transfer all leaderships, or step down, because the node is about to stop."""
+        fit = [peer for peer in self.peers if self.fitness.may_lead(peer)]
         for replica in self._activate_all():
+            if hand_over(replica, fit, None):
+                continue
             if replica.is_leader and not hand_over(replica, self.peers, None):
                 replica.consensus.step_down()
 

@@ -330,23 +330,25 @@ class WatchManager:
 
     def _is_isolated(self, group: GroupId, now: int) -> bool:
         """Return whether the replica was last known to be current more than
-        ``watch_silence_ms_max`` ago. Its watches must then move, or their clients would conclude
-        that nothing has changed.
+        ``watch_silence_ms_max`` ago, or has a slow disk. Its watches must then move, or their
+        clients would conclude that nothing has changed.
         """
-        silence_ms = self._config.watch_silence_ms_max
+        lag_ms_max = self._config.watch_lag_ms_max
         replica = self._replicas[group]
+        if replica.is_outpaced and not replica.is_leader:
+            return True
         if group not in self._fresh_at:
             # Without a leader, other replicas may be no better, so watches get a full period.
             consensus = replica.consensus
             self._fresh_at[group] = (consensus.has_leader_contact and consensus.fresh_at) or now
         elapsed = now - self._fresh_at[group]
-        if elapsed <= silence_ms // 2:
+        if elapsed <= lag_ms_max:
             return False
         replica.at(now)
-        if replica.is_leader or replica.consensus.is_following(silence_ms // 2):
+        if replica.is_current(lag_ms_max):
             self._fresh_at[group] = now
             return False
-        return elapsed > silence_ms
+        return elapsed > 2 * lag_ms_max
 
     def _advance(
         self, group: GroupId, watches: GroupWatches, changes: Changes, outbox: Outbox

@@ -28,6 +28,9 @@ LEADERLESS_SECONDS = 60.0
 After this time, the probe ignores the replica's lag.
 """
 
+HUNG_DISK = "disk hangs: syncs of the log do not complete; repair the disk or replace the node"
+STALE_ACCOUNTS = "accounts are stale: requests are rejected until the catalog's leader is reachable"
+
 
 class CatchUp:
     """Tracks which replicas of a node are too far behind their leaders for the node to be ready.
@@ -136,7 +139,9 @@ class Health:
                 "writes are refused until disk space is freed" if self._manager.disk_full else "",
                 required=False,
             ),
+            Check("sync", HUNG_DISK if self._manager.fitness.is_hung else ""),
             Check("state", ", ".join(self._incomplete())),
+            Check("accounts", STALE_ACCOUNTS if self._manager.access.rejects_all else ""),
             Check("running", "the node is shutting down" if is_stopping else ""),
         )
 

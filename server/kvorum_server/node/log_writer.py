@@ -12,10 +12,14 @@ contents of the disk are then unknown.
 import itertools
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from kvorum_server.events import Write
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.wal import WriteAheadLog
+
+PROBE_SECONDS: Final = 5.0
+"""The interval at which an idle log is synced, to detect that its disk hangs or has recovered."""
 
 
 class LogWriter:
@@ -41,6 +45,10 @@ class LogWriter:
         self._is_syncing = False
         self._was_busy = self._has_claimed = False
         self._busy_at = 0.0
+        self._probe_at: float | None = None
+        self._running_ticks = 0
+        self._last_ticks = (0, 0)
+        """The durations of the last two syncs."""
         self._between_syncs: list[Callable[[], None]] = []
         self.durable = 0
         """The number of the newest durable write."""
@@ -63,11 +71,14 @@ class LogWriter:
             action()
 
     def tick(self, now: float) -> None:
-        """Retry the appends that found the disk full, or append a claim if the log is idle."""
+        """Retry the appends that found the disk full, or claim and probe an idle log."""
         if self._was_busy:
             self._was_busy, self._busy_at = False, now
         if self._is_syncing:
+            self._running_ticks += 1
             return
+        if self._probe_at is None:
+            self._probe_at = now + PROBE_SECONDS
         if self._wal.retained.unneeded():
             self._sync(None)  # first, because a waiting write may need the space
         elif self._writes:
@@ -79,6 +90,17 @@ class LogWriter:
             self._has_claimed = True
             if self._wal.has_unsynced:
                 self._sync(None)
+            elif now >= self._probe_at:
+                self._wal.probe()
+                self._sync(None)
+
+    @property
+    def sync_ticks(self) -> int:
+        """The current duration of syncs. A single slow one counts only while it runs.
+
+        Unlike seconds, ticks exclude the time for which the event loop was busy or paused.
+        """
+        return max(self._running_ticks, min(self._last_ticks[0], self._last_ticks[1]))
 
     @property
     def is_quiet(self) -> bool:
@@ -114,6 +136,8 @@ class LogWriter:
 
     def _synced(self, newest: int | None) -> None:
         self._is_syncing = False
+        self._last_ticks = (self._last_ticks[1], self._running_ticks)
+        self._running_ticks, self._probe_at = 0, None
         self.has_reserve = self._wal.reserve_ok
         if newest is not None:
             self.durable = newest

@@ -328,7 +328,8 @@ class NodeCore:
         if counts:
             free_bytes = self._usable_bytes if self.log_writer.has_reserve else 0
             is_behind, retained_bytes = self.sessions.engine_is_behind, self.wal.retained.size_bytes
-            self.post(Ticked(free_bytes, is_behind, self._volume_bytes, retained_bytes))
+            sync_ticks = self.log_writer.sync_ticks
+            self.post(Ticked(free_bytes, is_behind, self._volume_bytes, retained_bytes, sync_ticks))
         else:
             self._log.warning("stood still", seconds=round(self.tick_clock.lag_seconds, 3))
         self._wake_when_due()

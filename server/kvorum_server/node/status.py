@@ -23,6 +23,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import election_quorum, spare_voters, write_quorum
 from kvorum_server.consensus.ready import Status
 from kvorum_server.multigroup.leadership import reachable
+from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import NodeId
@@ -42,6 +43,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
     bootstrap = manager.bootstrap
     engine = core.engine.stats()
     files, files_max = open_files()
+    usable = {peer for peer in manager.peers if not manager.fitness.cannot_vote(peer)}
     status = StatusResponse(
         cluster_id=bootstrap.cluster_id if bootstrap is not None else b"",
         identity=manager.identity,
@@ -56,7 +58,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
                 if replica.consensus.has_leader_contact
                 else "",
                 node.last_backups.latest(group, manager.directory.catalog, time.time()),
-                manager.peers,
+                usable,
             )
             for group, replica in sorted(manager.replicas.items())
         ],
@@ -180,6 +182,14 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     found = []
     if manager.disk_full:
         found.append("disk full: writes are refused until space is free")
+    if manager.fitness.is_hung:
+        found.append(HUNG_DISK)
+    elif manager.fitness.cannot_vote(None):
+        seconds = manager.fitness.own.sync_ms / 1000
+        found.append(f"disk slow: a sync of the log takes {seconds:.1f} s; use a faster disk")
+    catalog = manager.directory.catalog
+    if manager.access.rejects_all and catalog is not None and catalog.accounts.enabled:
+        found.append(STALE_ACCOUNTS)
     if manager.quota.rejection is not None:
         found.append(manager.quota.rejection)
     if manager.bootstrap is None:

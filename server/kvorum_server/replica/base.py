@@ -61,6 +61,8 @@ class ReplicaBase:
         self._commit_at_start = consensus.commit
         self.log_timings = LogTimings()
         self.disk_full = False
+        self.is_outpaced = False
+        """Whether other replicas apply entries sooner, because this node's disk stays slow."""
         self.free_bytes = self.resume_bytes = 0
         self.quota_rejection: str | None = None
         self._sender_nodes: dict[ReplicaId, NodeId] = {}
@@ -99,6 +101,13 @@ class ReplicaBase:
         """
         fresh_at = self.consensus.fresh_at
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
+
+    def is_current(self, staleness_ms_max: int) -> bool:
+        """Return whether this replica leads, or has leader contact and :meth:`is_fresh`."""
+        consensus = self.consensus
+        if consensus.rebuilding or not consensus.has_leader_contact:
+            return False
+        return self.is_leader or self.is_fresh(staleness_ms_max)
 
     def log_time_before(self, milliseconds: int) -> int:
         """Estimate the value that the Raft group's clock had `milliseconds` ago. That clock

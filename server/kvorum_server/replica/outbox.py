@@ -19,6 +19,7 @@ from kvorum_server.types import (
     ConsensusMessage,
     DiskRead,
     Envelope,
+    FitnessReport,
     GroupId,
     HeartbeatRequest,
     HeartbeatResponse,
@@ -33,6 +34,7 @@ from kvorum_server.types import (
 )
 
 URGENT: Final = (
+    FitnessReport,
     PreVoteRequest,
     PreVoteResponse,
     VoteRequest,

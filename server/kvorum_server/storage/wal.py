@@ -7,6 +7,7 @@ This module writes the log. ``record.py`` defines the records, ``segment.py`` th
 ``log_state.py`` the resulting state, and ``recovery.py`` reads the log and detects corruption.
 """
 
+import contextlib
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 
@@ -88,6 +89,7 @@ class WriteAheadLog:
         "_extent",
         "_failed",
         "_live",
+        "_must_probe",
         "_records_end",
         "_rewrite_did_not_fit",
         "_segment_bytes",
@@ -105,6 +107,7 @@ class WriteAheadLog:
         """
         self._disk = disk
         self._segment_bytes = segment_bytes
+        self._must_probe = False
         self._state = found.state
         self._live = found.live
         self.retained = RetainedSegments(disk, found.live)
@@ -274,7 +277,22 @@ class WriteAheadLog:
         finally:
             self._syncing = False
 
+    def probe(self) -> None:
+        """Make the next sync use the disk, even if the log has no new records."""
+        self._must_probe = True
+
+    def _probe(self) -> None:
+        current = self._segments[-1]
+        if self._end.offset < current.size_bytes:
+            # The byte is zero already. A copy-on-write file system needs space to write it again.
+            with contextlib.suppress(NoSpaceLeft):
+                current.file.write(self._end.offset, b"\0")
+        current.file.sync()
+
     def _make_durable(self) -> None:
+        if self._must_probe:
+            self._must_probe = False
+            self._probe()
         for held in self._unsynced:
             held.file.sync()
             if held is not self._segments[-1]:

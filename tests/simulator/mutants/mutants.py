@@ -17,6 +17,7 @@ import pytest
 from tests.simulator import profiles
 from tests.simulator.mutants import consensus as agreement
 from tests.simulator.mutants import (
+    fitness,
     follower_reads,
     gateway,
     leases,
@@ -110,6 +111,11 @@ MUTANTS = (
         profiles.moving_partitions,
         scenario="counting",
     ),
+    # Half-broken machines
+    Mutant(fitness.keep_leading_across_cut_link, "kvorum 0.4.0", profiles.no_faults, "cut link"),
+    Mutant(fitness.keep_leading_with_slow_disk, "kvorum 0.4.0", profiles.no_faults, "slow disk"),
+    Mutant(fitness.return_to_unfit_leader, "kvorum 0.4.0", profiles.no_faults, "slow disk"),
+    Mutant(fitness.ignore_tick_length, "kvorum 0.4.0", profiles.no_faults, "cut link"),
     # Reads
     Mutant(agreement.read_without_a_round, "etcd#741, Consul#54", profiles.lingering_leaders),
     Mutant(agreement.read_before_an_own_commit, "etcd#7331", profiles.slow_first_commits),

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from tests.simulator.profiles import Profile, general_swarm
-from tests.simulator.scenarios import sustained_loads
+from tests.simulator.scenarios import half_broken, sustained_loads
 from tests.simulator.scenarios.banking import Banking
 from tests.simulator.scenarios.booking import Booking
 from tests.simulator.scenarios.counters import Counters
@@ -48,7 +48,7 @@ UNDER_LOAD = {
     "upkeep under load": sustained_loads.upkeep,
     "writers under load": sustained_loads.writers,
 }
-SCENARIOS = (*WITH_FAULTS, *UNDER_LOAD)
+SCENARIOS = (*WITH_FAULTS, *UNDER_LOAD, *half_broken.FAULTS)
 
 
 def run_scenario(
@@ -57,5 +57,7 @@ def run_scenario(
     """Run the scenario called `name`. Failures are reported, not raised."""
     if name in UNDER_LOAD:
         return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
+    if name in half_broken.FAULTS:
+        return half_broken.report_of(seed, name, profile=profile, print_lines=print_lines)
     adapt = options_for_etcd if name == "etcd" else general_swarm
     return report_of(seed, WITH_FAULTS[name], profile=profile, adapt=adapt, print_lines=print_lines)

@@ -92,6 +92,8 @@ class Node:
         self.stopping = False
         self.core: NodeCore
         """The server logic under test (``NodeCore``) of the running or most recent process."""
+        self.sync_delay = 0
+        """The microseconds that a slow disk adds to every sync."""
         self._stuck_until = 0
         self._alarm: object = None
         self._generator = random.Random(f"{seed} machine {number}")
@@ -484,7 +486,7 @@ class Node:
         self.engine.read_seconds = 0.0
         self._stuck_until = 0
 
-    def _after_disk(self, mean: int, action: Action) -> None:
+    def _after_disk(self, mean: int, action: Action, extra: int = 0) -> None:
         """Run `action` after a random disk delay, once the disk is not stuck."""
 
         def done() -> None:
@@ -494,7 +496,7 @@ class Node:
             else:
                 action()
 
-        self.later(self._delay(mean), done)
+        self.later(self._delay(mean) + extra, done)
 
     def sync(self, done: Callable[[], None]) -> None:
         """Sync the write-ahead log after a random disk delay, then call `done`."""
@@ -508,7 +510,7 @@ class Node:
                 self.state_is_lost = False  # A process's first write records the loss.
             self.world.observer.synced(self, writer.durable - before)
 
-        self._after_disk(self.world.options.sync_mean, finish)
+        self._after_disk(self.world.options.sync_mean, finish, self.sync_delay)
 
     def flush(self, done: Callable[[], None]) -> None:
         """See ``Driver``."""

@@ -1,0 +1,151 @@
+"""Moves leadership away from a node with a slow disk, a broken link or stale accounts.
+
+Heartbeats need neither a disk nor more than a quorum, so no election replaces such a leader. Nodes
+therefore exchange ``FitnessReport`` messages. Leadership moves only to a node of a strictly better
+rank, and balancing never moves it to a worse one, so it cannot move in circles.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from kvorum_proto.levels import FITNESS_LEVEL
+from kvorum_server.config import Config
+from kvorum_server.consensus.quorum import can_serve
+from kvorum_server.multigroup.leadership import hand_over, reachable
+from kvorum_server.replica.outbox import Outbox
+from kvorum_server.replica.replica import Replica
+from kvorum_server.types import CATALOG_GROUP, Envelope, FitnessReport, GroupId, NodeId
+
+FASTER: Final = 4
+"""The factor by which a disk must be faster to take over from a slow one."""
+
+HUNG_MS: Final = 5000
+"""The duration of a sync from which a slow disk counts as hung."""
+
+
+def rank(report: FitnessReport) -> tuple[bool, bool, int]:
+    """Return a key by which a better leader sorts first."""
+    return report.lacks_accounts, report.is_slow, -report.links
+
+
+class Fitness:
+    """The reports of this node and of its connected `peers`."""
+
+    def __init__(self, config: Config, peers: Collection[NodeId]) -> None:
+        self._config = config
+        self._peers = peers
+        self._interval_ms = config.election_ticks_max * config.tick_ms
+        self.own = FitnessReport(0, False, False, 0, self._interval_ms * 5 // 2)
+        self._reports: dict[NodeId, FitnessReport] = {}
+        self._expires_at: dict[NodeId, int] = {}
+        """In ticks, which do not advance while this node is paused."""
+        self._ticks = self._send_at = self._fast_at = 0
+        self._outranked_since: dict[GroupId, int] = {}
+
+    def receive(self, peer: NodeId, report: FitnessReport, ticks: int) -> None:
+        """Record a report that has arrived at the tick `ticks`."""
+        self._reports[peer] = report
+        self._expires_at[peer] = ticks + report.valid_ms // self._config.tick_ms
+
+    def update(self, ticks: int, sync_ticks: int, lacks_accounts: bool) -> None:
+        """Drop the reports of silent peers, and renew this node's own report."""
+        self._ticks = ticks
+        for peer, expires_at in list(self._expires_at.items()):
+            if expires_at < ticks or peer not in self._peers:
+                del self._reports[peer], self._expires_at[peer]
+        before, is_slow = self.own, sync_ticks >= self._config.slow_sync_ticks
+        if not is_slow:
+            self._fast_at = ticks
+        sync_ms, links = sync_ticks * self._config.tick_ms, len(self._reports)
+        self.own = FitnessReport(sync_ms, is_slow, lacks_accounts, links, before.valid_ms)
+        if rank(self.own) != rank(before):
+            self._send_at = 0
+
+    def send(self, now: int, level: int, outbox: Outbox) -> None:
+        """Send this node's report periodically, and when its rank has changed."""
+        if now >= self._send_at and level >= FITNESS_LEVEL:
+            self._send_at = now + self._interval_ms
+            for peer in sorted(self._peers):
+                outbox.send(peer, Envelope(CATALOG_GROUP, 0, 0, self.own))
+
+    @property
+    def stays_slow(self) -> bool:
+        """Whether this node's disk has been slow for an election timeout."""
+        return self._ticks - self._fast_at >= self._config.election_ticks_max
+
+    @property
+    def is_hung(self) -> bool:
+        """Whether this node's disk is too slow to be of any use."""
+        return self.own.is_slow and self.own.sync_ms >= HUNG_MS
+
+    @property
+    def peers_are_slow(self) -> bool:
+        """Whether there are reports from peers, and all of them have a slow disk."""
+        return bool(self._reports) and all(one.is_slow for one in self._reports.values())
+
+    def cannot_vote(self, peer: NodeId | None) -> bool:
+        """Return whether `peer`, or this node for None, cannot store a vote within an election."""
+        report = self.own if peer is None else self._reports.get(peer)
+        return report is not None and report.sync_ms >= min(self._interval_ms, HUNG_MS)
+
+    def may_lead(self, peer: NodeId) -> bool:
+        """Return whether `peer` is not known to be a slow or a worse leader than this node."""
+        report = self._reports.get(peer)
+        return report is None or (not report.is_slow and rank(report) <= rank(self.own))
+
+    def hand_over(self, replicas: Mapping[GroupId, Replica], outbox: Outbox) -> list[Replica]:
+        """Transfer each leadership for which another voter has been better for an election timeout.
+        Return the replicas that have started a transfer.
+        """
+        earlier, self._outranked_since = self._outranked_since, {}
+        own = rank(self.own)
+        better = {
+            peer for peer, one in self._reports.items() if rank(one) < own and not one.is_slow
+        }
+        if not better:
+            return []
+        leaders = [replica for replica in replicas.values() if replica.is_leader]
+        # The peers' last syncs may predate a fault of all disks. A commit without this node's copy
+        # proves that they are faster now.
+        is_outpaced = any(one.consensus.commit > one.consensus.log.durable for one in leaders)
+        started = []
+        for replica in leaders:
+            successors = self._successors(replica, better)
+            if not successors or replica.consensus.transferee is not None:
+                continue
+            since = self._outranked_since[replica.group] = earlier.get(replica.group, self._ticks)
+            if self._ticks - since < self._config.election_ticks_max:
+                continue
+            if self.own.is_slow and not (is_outpaced or self.is_hung or self.own.lacks_accounts):
+                continue
+            if hand_over(replica, successors, None):
+                started.append(replica)
+                outbox.transitions.append(
+                    replica.transition("unfit to lead", {"reason": self._reason()})
+                )
+        return started
+
+    def _successors(self, replica: Replica, better: set[NodeId]) -> list[NodeId]:
+        """Return the best voters among `better`, if they can be elected without a slow disk."""
+        status, own = replica.consensus.status(), self.own
+        fast: dict[int, NodeId] = {}
+        for member, peer in reachable(replica, self._reports).items():
+            report = self._reports.get(peer, own)
+            if not report.is_slow and (not own.is_slow or FASTER * report.sync_ms <= own.sync_ms):
+                fast[member] = peer
+        if not can_serve(status.configuration, fast):
+            return []
+        able = replica.consensus.with_state() & status.replicas_with_space
+        # Commands are rejected until the successor has the whole log.
+        index_min = status.commit - self._config.learner_lag_entries_max
+        ranks = {
+            fast[voter]: rank(self._reports[fast[voter]])
+            for voter in status.configuration.voters
+            if voter in able and fast.get(voter) in better and status.matched[voter] >= index_min
+        }
+        return [peer for peer, one in ranks.items() if one == min(ranks.values())]
+
+    def _reason(self) -> str:
+        if self.own.lacks_accounts:
+            return "no contact with the catalog's leader"
+        return "the disk is slow" if self.own.is_slow else "another node reaches more peers"

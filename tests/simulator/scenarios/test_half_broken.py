@@ -1,0 +1,62 @@
+"""Scripted faults of disks, in simulated time."""
+
+import asyncio
+
+import pytest
+
+from kvorum_server.config import Config
+from kvorum_server.node.health import HUNG_DISK, Health
+from kvorum_server.node.status import alarms
+from tests.simulator.scenarios.process_cluster import quiet_cluster
+from tests.simulator.world.scheduler import SECOND
+
+
+def run_for(setup, seconds):
+    setup.scheduler.run(until=setup.scheduler.now + seconds * SECOND)
+
+
+def leader_of(setup):
+    return next(node for node in setup.cluster.nodes if node.manager.replicas[1].is_leader)
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_hung_disk_of_idle_node_is_reported_until_it_recovers(leads):
+    with quiet_cluster(nodes=3, config=Config()) as setup:
+        run_for(setup, 8)
+        node = next(one for one in setup.cluster.nodes if (one is leader_of(setup)) == leads)
+        health = Health(node.manager, lambda: False)
+        node.stick_disk(20 * SECOND)
+        run_for(setup, 12)
+        assert alarms(node.manager, joins=False) == [HUNG_DISK]
+        assert not health.update(node.clock())
+        assert leader_of(setup).manager.fitness.cannot_vote(node.identity)
+        run_for(setup, 10)
+        assert alarms(node.manager, joins=False) == []
+        assert health.update(node.clock())
+        assert not leader_of(setup).manager.fitness.cannot_vote(node.identity)
+
+
+def test_failover_succeeds_if_all_syncs_outlast_the_election_timeout():
+    with quiet_cluster(nodes=3, config=Config()) as setup:
+
+        async def program(process):
+            async with process.client(timeout=40) as kv:
+                for node in setup.cluster.nodes:
+                    node.sync_delay = 2 * SECOND
+                await kv.increment("count")
+                leader = leader_of(setup)
+                leader.crash(power_loss=False)
+                setup.cluster.links_changed()
+                assert await kv.increment("count") == 2
+                leader.start()
+                setup.cluster.links_changed()
+                await asyncio.sleep(5)
+
+        setup.enter(program).start()
+
+
+@pytest.mark.parametrize(("level", "links"), [(6, 0), (7, 2)])
+def test_fitness_reports_wait_for_their_feature_level(level, links):
+    with quiet_cluster(nodes=3, config=Config(initial_level=level)) as setup:
+        run_for(setup, 3)
+        assert [node.manager.fitness.own.links for node in setup.cluster.nodes] == [links] * 3
