@@ -1,6 +1,7 @@
 """Methods that manage leases by id, for operators and for programs that renew manually."""
 
 import asyncio
+import contextlib
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import TypeVar
@@ -52,6 +53,7 @@ class LeaseMethods(KeyValue):
         request = _Broadcast(self._caller, timeout)
         granted, errors = await request.send(command, LEASE_GRANT)
         if not errors:
+            await request.renew_if_late(command, granted)
             return lease
         error = first_error(errors)
         # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
@@ -298,6 +300,20 @@ class _Broadcast:
             else:
                 results[group] = outcome
         return results, errors
+
+    async def renew_if_late(self, grant: Submission, groups: Collection[int]) -> None:
+        """Restart the TTL if `grant` took much of it, as it can behind a large delete."""
+        seconds, ttl = self.remaining(), grant.lease_grant.ttl_ms / 1000
+        if seconds <= 0 or self._timeout - seconds < ttl / 3:
+            return
+        renewal = Submission()
+        renewal.lease_keep_alive.leases.append(grant.lease_grant.lease)
+        with contextlib.suppress(KvorumError):  # the grant has succeeded
+            results, _ = await self._send(groups, renewal, LEASE_KEEP_ALIVE, min(seconds, ttl))
+            # The copies in fast partitions may have expired while the slowest one was granted.
+            expired = [group for group, (ttl_ms,) in results.items() if not ttl_ms]
+            if 0 < len(expired) < len(results) and (seconds := self.remaining()) > 0:
+                await self._send(expired, grant, LEASE_GRANT, seconds)
 
     async def revoke(self, lease: int, groups: Collection[int]) -> bool:
         """Revoke the lease with the id `lease` in each of `groups`. Return True if it no longer

@@ -17,11 +17,11 @@ pytestmark = pytest.mark.interpreted
 
 
 @asynccontextmanager
-async def stalled_sweep(served):
-    await asyncio.gather(*(served.kv.put(f"k{number}", "") for number in range(9)))
+async def stalled_sweep(served, prefix="k"):
+    await asyncio.gather(*(served.kv.put(f"{prefix}{number}", "") for number in range(9)))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(KvMachine, "continue_entry", lambda machine: None)
-        await served.kv.delete_range(prefix="k", atomic=True)
+        await served.kv.delete_range(prefix=prefix, atomic=True)
         yield
 
 
@@ -63,3 +63,12 @@ async def test_grants_that_wait_longer_than_their_ttl_return_live_leases(tmp_pat
         assert (await etcd.LeaseTimeToLive(pb.LeaseTimeToLiveRequest(ID=7))).TTL > 0
         await kv.put("leased", "", lease=lease)
         assert not lock.lost.is_set()
+
+
+async def test_grant_that_waits_for_one_partition_returns_a_lease_in_all(tmp_path):
+    async with serving(tmp_path, range_keys_max=2, partitions=2) as served:
+        kv = served.kv
+        async with stalled_sweep(served, "{tag}"):
+            granting = asyncio.ensure_future(kv.grant_lease(2, timeout=30))
+            await asyncio.sleep(2.5)
+        assert await kv.keep_alive(await granting) == 2
