@@ -448,11 +448,11 @@ class Attempt:
         lease = self.leases[identity]
         deadline = min(lease.deadline, self.model.stamp)
         self.leases[identity] = replace(lease, deadline=deadline, ending=True)
-        self.budget.keys -= sum(key in self.swept for key in doomed)
-        doomed = [key for key in doomed if key not in self.swept]
+        counted = sum(key in self.swept for key in doomed)
+        self.swept = [key for key in self.swept if key not in doomed]
         self.sweep(doomed)
         self.forget_leases()
-        return len(doomed)
+        return len(doomed) - counted
 
     def expire(self, expire: LeaseExpire, result: Result) -> None:
         """End the overdue leases in `expire`, up to the command's limit on deleted keys."""

@@ -280,8 +280,9 @@ class Operations:
                 raise locked()
             keys = free
         budget.keys_left -= len(keys)
-        if sweep.pending:
-            keys = [key for key in keys if not sweep.covers(key)]
+        # An earlier range of the txn has counted these keys. They are deleted now, so that later
+        # operations do not find the lease.
+        counted = sum(map(sweep.covers, keys)) if sweep.pending else 0
         for key in keys:
             self.check_written(key)
         self._leases.end(identity)
@@ -290,7 +291,9 @@ class Operations:
             self._versions.delete(key)
             if whole and sweep.has_own_budget:  # a rejection rolls the txn back
                 spend_old_bytes(budget, self._versions.superseded_bytes - before)
-        return len(keys)
+        if counted:
+            sweep.drop_empty_ranges()
+        return len(keys) - counted
 
     # --- Reading inside a transaction ---
 

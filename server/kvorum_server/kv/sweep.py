@@ -175,6 +175,15 @@ class Sweep:
         ranges = [one.delete_range for one in self.pending]
         return any(is_in_range(key, one.key, one.range_end) for one in ranges)
 
+    def drop_empty_ranges(self) -> None:
+        """Unschedule the ranges that have no keys left, because every step must delete one."""
+        commands = self.pending[:]
+        self.pending.clear()
+        for command in commands:
+            delete = command.delete_range
+            if any(self.rows(Range(key=delete.key, range_end=delete.range_end))):
+                self.pending.append(command)
+
     def rows(self, query: Range) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the current rows in the range of `query`, except for scheduled ranges."""
         if self.pending:

@@ -40,6 +40,7 @@ from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.kv.admission import check_command_lengths
 from kvorum_server.kv.locks import locked
+from kvorum_server.kv.sweep import OLD_BYTES_MAX
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.rows import is_single_key
 
@@ -387,6 +388,8 @@ class Batcher:
         self._range_weight = config.range_keys_max
         # A command that may start a sweep needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
+        # A lease with few keys needs a sweep too if they have large values from below level 6.
+        self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
         self._lease_keys = lease_keys
         self.batches: list[Batch] = []
         self.commands = self.size = 0
@@ -443,7 +446,7 @@ class Batcher:
                 return self._weight_of_txn(submission.txn)
             case "lease_revoke":
                 keys = self._lease_keys(submission.lease_revoke.lease)
-                return 1 + keys if keys <= self._range_weight else self._sweep_weight
+                return 1 + keys if keys <= self._small_lease_keys else self._sweep_weight
             case "delete_range":
                 return self._weight_of_delete(submission.delete_range)
             case "lease_expire":

@@ -19,6 +19,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.config import Config
 from kvorum_server.kv import changes, sweep
 from kvorum_server.kv.group_view import GroupView
+from kvorum_server.replica.batching import Admitted, Batcher
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 CONFIG = Config(range_keys_max=2)
@@ -221,3 +222,27 @@ def test_ttl_of_a_grant_behind_a_sweep_counts_from_the_end_of_the_sweep():
     assert expired(10_999) == []
     harness.machine.check_invariants()
     assert expired(11_000) == [7]
+
+
+@pytest.mark.parametrize("count", [3, 9])
+def test_lease_revoked_after_a_large_range_can_be_granted_in_the_same_txn(count):
+    harness, grant = filled(count, level=7), {"lease_grant": {"lease": 7, "ttl_ms": 9000}}
+    harness.apply(Submission(**grant), Submission(put=Put(key=b"k00002", lease=7)))
+    operations = [{"delete_range": delete()}, {"lease_revoke": {"lease": 7}}, grant]
+    start(harness, Submission(txn={"success": operations}))
+    assert bool(harness.machine.unfinished) == (count > 3)
+    harness.finish()
+    assert harness.keys(ALL) == []
+    assert len(events_of(harness, count + 3)) == count
+    assert harness.do(Submission(**grant)).error.code == ErrorCode.LEASE_EXISTS
+
+
+def test_revocation_of_level_5_values_takes_steps_if_another_command_follows():
+    value = bytes(sweep.DELETE_STEP_BYTES // 8)
+    harness = filled(33, lease=7, level=5, config=Config(), value=value)
+    harness.level, batcher = 7, Batcher(harness.config, lambda lease: 33)
+    for command in (Submission(lease_revoke={"lease": 7}), Submission(put=Put(key=b"x"))):
+        batcher.add(1, Admitted([command], [1], b""))
+    harness.machine.apply(harness.entry(*batcher.take()[0].submissions))
+    harness.overlay.flush()
+    assert len(events_of(harness, 35)) == 8
