@@ -30,10 +30,11 @@ accept by default.
 UNESCAPED: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
+"""The ``wbits`` argument of zlib, by the name of the compression in ``grpc-encoding``."""
+
 MEMBERS_MAX: Final = 256
 """The most gzip members in one request. Empty members cost CPU time, but have no size to limit."""
 INFLATE_STEP_BYTES: Final = 16 << 10
-"""The ``wbits`` argument of zlib, by the name of the compression in ``grpc-encoding``."""
 
 UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 TIMEOUT_DIGITS_MAX: Final = 18
