@@ -162,6 +162,10 @@ class Config:
         "TLS.",
     )
 
+    token_lifetime_ms: int = _option(
+        3_600_000, "Lifetime of the token that a password login at this node returns.", 5000
+    )
+
     # Audit
     audit_log: str = _option(
         "",

@@ -19,7 +19,6 @@ from kvorum import TLS, AsyncClient
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.clients import logins
 from kvorum_server.etcd.api import DEFAULT_PACKAGE, PACKAGES, descriptor_of, streaming_of
 from kvorum_server.etcd.rejected_watch import REASON
 from kvorum_server.http.etcd_gateway import PATHS
@@ -590,9 +589,8 @@ async def test_expired_token_ends_streams_so_that_clients_resume_them(tmp_path: 
 
 
 @pytest.mark.parametrize("level", [5, 6])
-async def test_token_of_authenticate_expires_only_if_unused(tmp_path, monkeypatch, level):
-    monkeypatch.setattr(logins, "TOKEN_SECONDS", 5)
-    async with tls_node(tmp_path, initial_level=level) as (node, kv, stub):
+async def test_token_of_authenticate_expires_only_if_unused(tmp_path, level):
+    async with tls_node(tmp_path, initial_level=level, token_lifetime_ms=5000) as (node, kv, stub):
         await stub.AuthEnable(pb.AuthEnableRequest())
         access, login = (
             node.core.manager.access,

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 
-from kvorum_proto.command_pb2 import Error, Query, Result, Submission
+from kvorum_proto.command_pb2 import UNAVAILABLE, Error, Query, Result, Submission
 from kvorum_server.auth.permission_checks import (
     authorize_catalog_command,
     authorize_command,
@@ -23,13 +23,15 @@ class Authorizer:
     `denied` is called for each denied request.
 
     `password_owner` is the name of the account whose password the user may change without further
-    permissions. Pass the user's own name, or "" if the user has no password.
+    permissions. Pass the user's own name, or "" if the user has no password. Unless
+    `is_current`, a denial is retryable, except that of a stale read.
     """
 
     __slots__ = (
         "_config",
         "_denied",
         "_group",
+        "_is_current",
         "_keys_of_lease",
         "_number",
         "_password_owner",
@@ -45,7 +47,9 @@ class Authorizer:
         denied: Callable[[Submission | Query, Error], None],
         config: Config,
         password_owner: str = "",
+        is_current: bool = True,
     ) -> None:
+        self._is_current = is_current
         self._config = config
         self._password_owner = password_owner
         self._number = number
@@ -137,6 +141,8 @@ class Authorizer:
             error = authorize_command(self._permissions, submission, self._keys_of_lease)
         if error is not None:
             self._denied(submission, error)
+            if not self._is_current:
+                return unconfirmed(error.message)
         return error
 
     def query(self, query: Query) -> Error | None:
@@ -144,7 +150,15 @@ class Authorizer:
         error = authorize_query(self._permissions, query, self._keys_of_lease)
         if error is not None:
             self._denied(query, error)
+            if not self._is_current and query.consistency != Query.STALE:
+                return unconfirmed(error.message)
         return error
+
+
+def unconfirmed(reason: str) -> Error:
+    """Return the retryable error for a rejection that newer accounts could reverse."""
+    message = f"this node's permission data may be stale ({reason}); try another node"
+    return Error(code=UNAVAILABLE, message=message)
 
 
 def _may_grant_lease(submission: Submission) -> bool:

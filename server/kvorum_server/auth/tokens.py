@@ -34,6 +34,14 @@ class InvalidToken(Exception):
     """A login token is invalid or has expired."""
 
 
+class UnknownToken(InvalidToken):
+    """A token is invalid unless this node has missed a new signing key or a renewal."""
+
+
+class NewerToken(InvalidToken):
+    """A token proves that this node has missed a change of the accounts."""
+
+
 @dataclass(frozen=True, slots=True)
 class Identity:
     """An authenticated user."""
@@ -68,6 +76,8 @@ def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
     if number == RESCUE_NUMBER:
         return RESCUE
     name = accounts.name_of(number)
+    if number > accounts.state.last_number:
+        raise NewerToken("this node does not know the user of the token")
     if name is None:
         raise InvalidToken("the user of the token was removed; log in as another user")
     return Identity(number, name, password_version)
@@ -110,14 +120,15 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
     claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
     key = accounts.state.token_key
     if not key or not hmac.compare_digest(signature, _sign(accounts, claims)):
-        raise InvalidToken(
+        raise UnknownToken(
             "the token was not issued by this cluster, or its signing key was replaced; log in "
             "again"
         )
-    _, number, password_version, end = _CLAIMS.unpack(claims)
+    kind, number, password_version, end = _CLAIMS.unpack(claims)
     end = max(end, accounts.token_ends.get(claims, 0))
     if log_time >= end:
-        raise InvalidToken("the token has expired: log in again")
+        error = UnknownToken if kind == _RENEWABLE else InvalidToken
+        raise error("the token has expired: log in again")
     return number, password_version, end
 
 

@@ -11,14 +11,14 @@ import hmac
 import math
 import secrets
 import time
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from functools import partial
 from typing import TypeAlias
 
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
-from kvorum_proto.command_pb2 import Error, PasswordHash, TokenRenewal, User
+from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, PasswordHash, TokenRenewal, User
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, verify_password
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_claim import claimed_user
@@ -32,10 +32,16 @@ from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
-TOKEN_SECONDS = 3600
+UNCONFIRMED_TOKEN_SECONDS = 60
+"""The lifetime that a node without a leader reports, so that the client replaces the token soon."""
+CLOCK_WAIT_SECONDS = 0.5
+"""How long a login waits for a node that has just returned to learn the cluster's time."""
+POLL_SECONDS = 0.05
 WAITING_MAX = 256
-"""The maximum number of pending password checks. Further logins must retry."""
-REMEMBERED_MAX = 1000
+"""The maximum number of different passwords that wait for a check. Further logins must retry."""
+PENDING_MAX = 10_000
+"""The same limit for the pairs of a password and a client address."""
+REMEMBERED_MAX = 10_000
 
 Attempt: TypeAlias = tuple[str, bytes, bytes]
 """The key in the cache of password checks: (user name, stored password hash, keyed digest of the
@@ -64,7 +70,8 @@ class Logins:
         self._write_audit = write_audit
         self._attempts = Attempts()
         self._checking = asyncio.Lock()
-        self._waiting = 0
+        self._pending: dict[tuple[str, Attempt], asyncio.Task[bool]] = {}
+        self._waiting: Counter[Attempt] = Counter()
         self._latest: dict[str, asyncio.Task[bool]] = {}
         """Maps each client IP address (or IPv6 network) to the task of its newest unfinished
         password check.
@@ -75,6 +82,11 @@ class Logins:
         hashes of the stored and the given password) to whether the password was correct.
         """
         self._dummy_hash: PasswordHash | None = None
+
+    @property
+    def token_seconds(self) -> int:
+        """The lifetime of a token."""
+        return self._access.config.token_lifetime_ms // 1000
 
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
         """Verify the user name and password in `request`, and return an auth token with its
@@ -87,10 +99,13 @@ class Logins:
                 Status.INVALID_ARGUMENT, "the request is not a valid LoginRequest message"
             )
         try:
-            token = self.issue(await self.check(parsed.user, parsed.password, context.caller))
+            token = await self.token(parsed.user, parsed.password, context.caller)
         except LoginRejected as rejection:
             await context.abort(rejection.status, str(rejection))
-        return LoginResponse(token=token, seconds=TOKEN_SECONDS).SerializeToString()
+        seconds = self.token_seconds
+        if not self._access.is_current:
+            seconds = min(seconds, UNCONFIRMED_TOKEN_SECONDS)
+        return LoginResponse(token=token, seconds=seconds).SerializeToString()
 
     async def who_am_i(self, request: bytes, context: ServicerContext) -> bytes:
         """Return the caller's user name, roles and authentication method, and whether auth is
@@ -119,7 +134,7 @@ class Logins:
         credentials are invalid or cannot be checked.
         """
         identity = self._access.identify(caller.names.user, caller.token)
-        if isinstance(identity, Error) and not caller.token:
+        if isinstance(identity, Error) and identity.code == UNAUTHENTICATED and not caller.token:
             return "", ""
         error = (
             identity
@@ -150,6 +165,28 @@ class Logins:
         is_verified = name and (not caller.token or claimed_user(caller.token) == name)
         return (name, "certificate") if is_verified else ("", "")
 
+    async def token(
+        self, name: str, password: str, caller: RemoteCaller, *, is_renewable: bool = False
+    ) -> str:
+        """Check a password and return a token for all nodes, or raise LoginRejected."""
+        access = self._access
+        if access.is_enforced and not access.is_current:
+            # After an absence, this node's log time is old, so its tokens may have expired already.
+            await self._confirm(access.next_tick_at - access.fresh_ms, CLOCK_WAIT_SECONDS)
+            # Without a quorum, status requests and stale reads still need a token. etcd's clients
+            # get none, because many of them never log in again.
+            if not access.is_current and (is_renewable or access.has_leader):
+                raise _unconfirmed()
+        return self.issue(await self.check(name, password, caller), is_renewable=is_renewable)
+
+    async def _confirm(self, since: int, seconds: float) -> bool:
+        """Return whether, within `seconds`, the accounts have every change made before `since`."""
+        for _ in range(math.ceil(seconds / POLL_SECONDS)):
+            if self._access.is_confirmed_since(since):
+                return True
+            await asyncio.sleep(POLL_SECONDS)
+        return self._access.is_confirmed_since(since)
+
     def issue(self, identity: Identity, *, is_renewable: bool = False) -> str:
         """Return a signed login token for a user who is already authenticated. Raise LoginRejected
         if this node has no key for signing tokens.
@@ -157,11 +194,11 @@ class Logins:
         # The signing key was available before the password check, but may have been replaced since
         # then, for example after a cluster recovery.
         self._check_key()
-        return self._access.issue(identity, TOKEN_SECONDS, is_renewable=is_renewable)
+        return self._access.issue(identity, self.token_seconds, is_renewable=is_renewable)
 
     def take_renewals(self) -> list[TokenRenewal]:
         """Return the due renewals of the tokens that were used since the last call."""
-        return self._access.take_renewals(TOKEN_SECONDS)
+        return self._access.take_renewals(self.token_seconds)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
         """Log in the client `caller` with the user name `name` and `password`. Return a copy of
@@ -219,38 +256,49 @@ class Logins:
             )
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
-        """Check that `password` belongs to the user `name`, and return that user's identity. `host`
-        is the client's IP address.
+        """Return the identity of the user `name`, or raise LoginRejected."""
+        # The cache and the pending checks keep these strings. Truncated, they are still invalid.
+        name, password = name[: NAME_BYTES_MAX + 1], password[: PASSWORD_BYTES_MAX + 1]
+        access = self._access
+        user, arrived_at = access.user(name), access.next_tick_at
+        is_correct = await self._matches(name, user, password, host)
+        if not is_correct:
+            # Clients do not retry a wrong password, so rule out that it is only new to this node.
+            seconds = 1.5 * access.fresh_ms / 1000 if access.has_leader else 0
+            if not await self._confirm(arrived_at, seconds):
+                raise _unconfirmed()
+            if access.user(name) != user:
+                user = access.user(name)
+                is_correct = await self._matches(name, user, password, host)
+        if user is None or not is_correct:
+            raise LoginRejected(Status.UNAUTHENTICATED, WRONG_PASSWORD)
+        return Identity(user.number, user.name, user.password_version)
 
-        Raise LoginRejected if the name or password is wrong, or if there are too many login
-        attempts.
-        """
+    async def _matches(self, name: str, user: User | None, password: str, host: str) -> bool:
         # An address must wait after too many wrong passwords. Enforce that before using the cache
         # of checked passwords, or a client could keep guessing against the cache while it waits.
         self._check_delay(host)
-        # The cache and the pending checks keep these strings. Truncated, they are still invalid.
-        name, password = name[: NAME_BYTES_MAX + 1], password[: PASSWORD_BYTES_MAX + 1]
-        user, source = self._access.user(name), source_of(host)
+        source = source_of(host)
         digest = hmac.digest(self._secret, password.encode("utf-8", "surrogateescape"), "sha256")
         attempt = name, b"" if user is None else user.password.hash, digest
         # Attempts from one address are checked in order. Skip the cache while an earlier attempt is
         # pending, because its failure may force this attempt to wait.
-        is_correct = None if source in self._latest else self._known.get(attempt)
-        if is_correct is None:
-            if self._waiting >= WAITING_MAX:
+        if source not in self._latest and attempt in self._known:
+            return self._known[attempt]
+        task = self._pending.get((source, attempt))
+        if task is None:
+            is_full = attempt not in self._waiting and len(self._waiting) >= WAITING_MAX
+            if is_full or len(self._pending) >= PENDING_MAX:
                 raise LoginRejected(
                     Status.RESOURCE_EXHAUSTED, "too many concurrent logins; try again"
                 )
             previous = self._latest.get(source)
             task = asyncio.ensure_future(self._decide(previous, attempt, user, password, host))
-            self._latest[source] = task
-            self._waiting += 1
-            task.add_done_callback(partial(self._decided, source))
-            # A wrong password counts even if the caller disconnects before the response.
-            is_correct = await asyncio.shield(task)
-        if user is None or not is_correct:
-            raise LoginRejected(Status.UNAUTHENTICATED, WRONG_PASSWORD)
-        return Identity(user.number, user.name, user.password_version)
+            self._latest[source] = self._pending[source, attempt] = task
+            self._waiting[attempt] += 1
+            task.add_done_callback(partial(self._decided, source, attempt))
+        # A wrong password counts even if the caller disconnects before the response.
+        return await asyncio.shield(task)
 
     def _check_delay(self, host: str) -> None:
         if pause := self._attempts.wait_seconds(host, time.monotonic()):
@@ -289,8 +337,11 @@ class Logins:
             self._known.popitem(last=False)
         return is_correct
 
-    def _decided(self, source: str, task: "asyncio.Task[bool]") -> None:
-        self._waiting -= 1
+    def _decided(self, source: str, attempt: Attempt, task: "asyncio.Task[bool]") -> None:
+        del self._pending[source, attempt]
+        self._waiting[attempt] -= 1
+        if not self._waiting[attempt]:
+            del self._waiting[attempt]
         if self._latest.get(source) is task:
             del self._latest[source]
         if not task.cancelled():
@@ -305,6 +356,14 @@ class Logins:
         has_password = user is not None and user.HasField("password")
         known = user.password if user is not None and has_password else self._dummy_hash
         return await asyncio.to_thread(verify_password, password, known) and has_password
+
+
+def _unconfirmed() -> LoginRejected:
+    return LoginRejected(
+        Status.UNAVAILABLE,
+        "this node cannot verify the login, because its user accounts may be stale; "
+        "try another node",
+    )
 
 
 def check_encrypted(caller: RemoteCaller) -> None:

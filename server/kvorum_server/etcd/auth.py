@@ -105,8 +105,9 @@ class AuthService:
         with _login_errors(None if is_enabled else NOT_ENABLED):
             # The client is not logged in yet, so the limits on a user's calls do not apply.
             # `_logins` enforces its own limits on login attempts.
-            identity = await self._logins.check(request.name, request.password, caller)
-            token = self._logins.issue(identity, is_renewable=True)
+            token = await self._logins.token(
+                request.name, request.password, caller, is_renewable=True
+            )
         response = etcd.AuthenticateResponse(header=context.header(), token=token)
         context.exchange.post(response.SerializeToString())
 

@@ -21,7 +21,7 @@ from kvorum import (
     Conflict,
     KvorumError,
 )
-from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRejected, Logins
+from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.config import Config
 from kvorum_server.gateway import key_browser
 from kvorum_server.gateway.gateway import Gateway
@@ -134,14 +134,14 @@ class Dashboard:
             raise_http_error(400, "a login request must have a user and a password")
         caller = caller_of(request)
         try:
-            token = self._logins.issue(await self._logins.check(name, password, caller))
+            token = await self._logins.token(name, password, caller)
         except LoginRejected as rejection:
             raise_http_error(401 if rejection.is_wrong else 503, str(rejection))
         response = web.json_response({"user": name}, headers=SECURITY_HEADERS)
         response.set_cookie(
             TOKEN_COOKIE,
             token,
-            max_age=TOKEN_SECONDS,
+            max_age=self._logins.token_seconds,
             httponly=True,
             samesite="Strict",
             secure=caller.is_encrypted,

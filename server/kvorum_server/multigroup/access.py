@@ -3,6 +3,8 @@
 An isolated replica may miss a revocation. With auth enabled, the node therefore rejects requests
 after ``STALE_MS_MAX`` without contact to the catalog's leader. It still serves stale reads of
 groups that have not changed since then, which reveal only data that the user could already read.
+
+It may also miss a new user, password or grant, so its rejections have the code UNAVAILABLE.
 """
 
 from collections.abc import Mapping
@@ -20,23 +22,26 @@ from kvorum_proto.command_pb2 import (
     User,
 )
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.levels import TOKEN_RENEWAL_LEVEL
+from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL, TOKEN_RENEWAL_LEVEL
 from kvorum_proto.user_claim import claimed_user
 from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.auth.auditor import Auditor
-from kvorum_server.auth.authorizer import Authorizer
+from kvorum_server.auth.authorizer import Authorizer, unconfirmed
 from kvorum_server.auth.permission_checks import authorize_capability, authorize_watch
 from kvorum_server.auth.permissions import Capability, Permissions
 from kvorum_server.auth.tokens import (
     RESCUE_NUMBER,
     Identity,
     InvalidToken,
+    NewerToken,
+    UnknownToken,
     due_renewal,
     make_token,
     read_token,
     token_end,
 )
 from kvorum_server.config import Config
+from kvorum_server.consensus.quorum import has_quorum
 from kvorum_server.events import Proposed, Queried
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.replica.replica import Replica
@@ -96,8 +101,7 @@ class Access:
         """
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
-        fresh_ms = max(self._stale_ms_max // STALE_TIMEOUTS, self.config.normal_staleness_ms)
-        if replica is not None and replica.is_current(fresh_ms):
+        if replica is not None and replica.is_current(self.fresh_ms):
             self._fresh_at = now
         elif self.is_enforced and not self._is_stale:
             self._readable_revisions = {
@@ -157,6 +161,40 @@ class Access:
         return is_late and self.is_enforced
 
     @property
+    def fresh_ms(self) -> int:
+        """The time within which a node with a quorum confirms its accounts."""
+        return max(self._stale_ms_max // STALE_TIMEOUTS, self.config.normal_staleness_ms)
+
+    @property
+    def next_tick_at(self) -> int:
+        """An upper bound of the current time, for :meth:`is_confirmed_since`."""
+        return self._now + self.config.tick_ms
+
+    def is_confirmed_since(self, time: int) -> bool:
+        """Return whether the accounts provably have every change committed before `time`."""
+        replica = self._replicas.get(CATALOG_GROUP)
+        if replica is None:
+            return False
+        consensus = replica.consensus
+        if replica.is_leader and has_quorum(consensus.log.configuration, (consensus.replica,)):
+            return consensus.log.term_of(consensus.applied_index) == consensus.term
+        return consensus.fresh_at >= max(1, time)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the accounts and ``log_time`` are as recent as on any node with a quorum."""
+        return self.is_confirmed_since(self._now - self.fresh_ms)
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this node knows a leader of the catalog."""
+        replica = self._replicas.get(CATALOG_GROUP)
+        return replica is not None and replica.consensus.leader is not None
+
+    def _if_current(self, rejection: Error) -> Error:
+        return rejection if self.is_current else unconfirmed(rejection.message)
+
+    @property
     def log_time(self) -> int:
         """The cluster's clock: the millisecond timestamp that leaders write into log entries. It is
         read from this node's replica of the catalog (the metadata group), and is 0 if there is
@@ -188,6 +226,10 @@ class Access:
         if token and claimed is None:
             try:
                 return read_token(accounts, token, 0 if allow_expired else self.log_time)
+            except NewerToken as rejection:
+                return unconfirmed(str(rejection))
+            except UnknownToken as rejection:
+                return self._if_current(Error(code=UNAUTHENTICATED, message=str(rejection)))
             except InvalidToken as rejection:
                 return Error(code=UNAUTHENTICATED, message=str(rejection))
         user = accounts.users.get(name)
@@ -195,11 +237,11 @@ class Access:
             return Identity(user.number, user.name)
         if name:
             reason = f"the certificate names {name!r}, which is not a user of this cluster"
-        else:
-            reason = (
-                "authentication is required: give a user and password, or a certificate "
-                "that names a user"
-            )
+            return self._if_current(Error(code=UNAUTHENTICATED, message=reason))
+        reason = (
+            "authentication is required: give a user and password, or a certificate "
+            "that names a user"
+        )
         return Error(code=UNAUTHENTICATED, message=reason)
 
     @property
@@ -301,6 +343,11 @@ class Access:
         if user is None or user.number != identity.number:
             return Error(code=UNAUTHENTICATED, message=f"user {identity.name!r} was removed")
         if identity.password_version and identity.password_version != user.password_version:
+            is_newer = identity.password_version > user.password_version
+            # Below that level, a restore can lower the version.
+            is_ordered = self._directory.level >= MONOTONIC_VERSIONS_LEVEL
+            if is_newer and (is_ordered or not self.is_current):
+                return unconfirmed(f"the login of {identity.name!r} used a newer password")
             reason = f"the password of {identity.name!r} has changed: log in again"
             return Error(code=UNAUTHENTICATED, message=reason)
         return self._compiled_permissions(accounts, identity)
@@ -350,6 +397,8 @@ class Access:
             partial(self.auditor.denied, request.connection, identity),
             self.config,
             user.name if user is not None and user.HasField("password") else "",
+            # On a leader, the retry of a denied command could follow later ones of its batch.
+            replica.is_leader or self.is_current,
         )
 
     def _reads_only_old_data(self, request: Proposed | Queried, replica: Replica) -> bool:
@@ -373,7 +422,8 @@ class Access:
         error = authorize_watch(permissions, created)
         if error is not None:
             self.auditor.denied(connection, identity, created, error)
-        return error
+            return self._if_current(error)
+        return None
 
     def check_revocation(self, name: str, token: str, capability: Capability) -> Error | None:
         """Return an error if the caller of a running call has lost its login or `capability`.
@@ -401,4 +451,5 @@ class Access:
         permissions = self.permissions(identity, allow_stale=capability in (None, "status"))
         if isinstance(permissions, Error):
             return permissions
-        return authorize_capability(permissions, capability) if capability else None
+        error = authorize_capability(permissions, capability) if capability else None
+        return None if error is None else self._if_current(error)

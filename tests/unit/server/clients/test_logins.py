@@ -1,5 +1,7 @@
 """Logins on a node: issuing tokens and throttling password guesses."""
 
+import asyncio
+
 import pytest
 
 from kvorum_proto import command_pb2 as wire
@@ -138,3 +140,12 @@ def test_unlisted_method_or_page_is_denied_even_to_an_administrator() -> None:
         rejection = node.guard.authorize(method, ann)
         assert rejection is not None
         assert rejection.code == wire.PERMISSION_DENIED
+
+
+@pytest.mark.parametrize("addresses", [1, 400])
+async def test_simultaneous_logins_of_one_user_all_succeed(addresses: int) -> None:
+    node = Node()
+    hosts = ["10.0.{}.{}:1".format(*divmod(number % addresses, 256)) for number in range(400)]
+    callers = [RemoteCaller(host, is_encrypted=True) for host in hosts]
+    logins = (node.logins.check("bob", "correct horse", caller) for caller in callers)
+    assert {identity.name for identity in await asyncio.gather(*logins)} == {"bob"}
