@@ -252,7 +252,7 @@ class Config:
         1,
     )
     client_connections_max: int = _option(
-        1024,
+        2048,
         "Maximum client streams on one node, counted after the handshake, and separately the "
         "maximum gRPC Scan calls, watches over HTTP and other HTTP API calls.",
         1,
