@@ -141,9 +141,7 @@ class ConsensusCore:
         self.rebuilding = rebuilding
         self.now_ms = 0
         self._leader_log_time = (0, 0)
-        """The term and the leader's clock reading (ms) from the latest heartbeat. Leaders use that
-        clock to timestamp log entries.
-        """
+        """The term and the log time of the latest heartbeat."""
         # The node passes its own tick count to each of its replicas. All leaders on the node
         # therefore send their heartbeats in the same tick.
         self.ticks = ticks

@@ -98,8 +98,7 @@ class ReplicaManager:
     def __init__(
         self, *, config: Config, engine: Engine, recovered: Recovered, randomness: NodeRandomness
     ) -> None:
-        self.config = config
-        self.identity, self.boot = recovered.identity, recovered.boot
+        self.config, self.identity, self.boot = config, recovered.identity, recovered.boot
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
         """Whether the cluster's initial settings are durable, so that they may be sent to peers."""
@@ -142,8 +141,7 @@ class ReplicaManager:
             calls=self._group_requests,
             secrets=randomness,
         )
-        self._level = self.directory.level
-        """The cluster's feature level (data format version), read once per batch of events."""
+        self._level = self.directory.level  # read once per turn
         self._auditor = Auditor(config.audited_prefixes, is_on=bool(config.audit_log))
         self.access = Access(
             self.replicas, self.directory, self._auditor, requires_tls=_requires_tls(config)
@@ -156,8 +154,7 @@ class ReplicaManager:
         self._skipper = TickSkipper(
             config, self._replicas, self._membership, self._group_requests, self._writes
         )
-        if recovered.bootstrap is not None:
-            self._recover(recovered)
+        self._recover(recovered)
 
     def moved_to(self, address: str) -> None:
         """Set the address that this node advertises to its peers. The cluster's member list is
@@ -180,7 +177,8 @@ class ReplicaManager:
     # --- Start ---
 
     def _recover(self, recovered: Recovered) -> None:
-        assert recovered.bootstrap is not None
+        if recovered.bootstrap is None:
+            return
         self._begin(Bootstrap.FromString(recovered.bootstrap))
         for recovered_replica in recovered.replicas.values():
             self._replicas.add(recovered_replica)

@@ -70,7 +70,9 @@ class HalfBroken:
         setup = self._setup
         self._cluster.start()
         setup.wait(self._enable_auth)
-        setup.scheduler.run(until=setup.scheduler.now + int((5 + 2 * self._unit) * SECOND))
+        setup.scheduler.run(until=setup.scheduler.now + int((5 + 6 * self._unit) * SECOND))
+        stale = [node.name for node in self._cluster.nodes if node.manager.access.is_becoming_stale]
+        require(not stale, f"healthy nodes cannot confirm their accounts: {stale}")
         setup.enter(self._work).start()
         setup.finish()
 
