@@ -14,7 +14,7 @@ may be wrong.
 
 from collections.abc import Callable, Sequence
 
-from kvorum._core.link import Link, LinkState
+from kvorum._core.link import Link, LinkState, shortest_overload_delay
 from kvorum._core.node_health import NodeHealth
 from kvorum._core.resolution import Resolution
 from kvorum._core.route import REDIRECTS_MAX, Route
@@ -206,6 +206,10 @@ class Directory:
         """Whether the client has an open connection to any node."""
         return any(link.state is LinkState.READY for link in self._links.values())
 
+    def overload_delay(self, now: float) -> float:
+        """Return the seconds by which to delay polling because connections open slowly."""
+        return shortest_overload_delay(self._links.values(), now)
+
     def all_foreign(self) -> bool:
         """Return whether every known endpoint belongs to a cluster other than the one that this
         client expects.
@@ -256,7 +260,8 @@ class Directory:
                 route.set_target(link, now, trusted=False)
                 return link
         retry_times = [link.retry_at for link in links if link.state is LinkState.IDLE]
-        route.search_at = max(min(retry_times, default=0.0), now + SEARCH_SECONDS)
+        delay = SEARCH_SECONDS + self.overload_delay(now)
+        route.search_at = max(min(retry_times, default=0.0), now + delay)
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:

@@ -48,6 +48,8 @@ from kvorum_proto.wire.rules import rule_of
 
 SWEEP_SECONDS = 0.050
 """The interval between deadline checks. A timer per call would cost more than the call."""
+FEW_CALLS = 32
+"""The most pending calls among which `wake_at` searches for the earliest deadline."""
 
 CONTACT_GROUP = -1
 """A dummy Raft group number for requests that only wait until the client is connected.
@@ -143,11 +145,21 @@ class Dispatcher:
         """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         if not self.pending.calls:
             return None
-        wake = min(self._next_sweep, self._retries.next_at())
+        wake, is_searching = self._retries.next_at(), False
         for route in self._routes.values():
             if route.target is None and route.has_work():
-                wake = min(wake, route.search_at)
-        return wake
+                wake, is_searching = min(wake, route.search_at), True
+        return min(wake, self._sweep_during_search() if is_searching else self._next_sweep)
+
+    def _sweep_during_search(self) -> float:
+        """Return the time of the next sweep. It is later if all calls wait for slow connections,
+        because the sweeps of many clients would take CPU time from their handshakes.
+        """
+        calls, due = self.pending.calls, self._next_sweep
+        if len(calls) > FEW_CALLS or any(call.carriers or call.route.target for call in calls):
+            return due
+        deadline = min(call.deadline for call in calls)
+        return max(due, min(deadline, due + self.directory.overload_delay(due)))
 
     def describe(self) -> str:
         """Return one line that lists each node's address and connection state, for error

@@ -9,6 +9,7 @@ connection is closed.
 """
 
 import enum
+from collections.abc import Iterable
 
 from kvorum._core.call import Request
 from kvorum._core.node_health import NodeHealth
@@ -201,3 +202,9 @@ class Link:
                 return self.reason or "has not answered yet"
             case LinkState.IDLE | LinkState.FOREIGN:
                 return self.reason or "was not tried"
+
+
+def shortest_overload_delay(links: Iterable[Link], now: float) -> float:
+    """Return the shortest `overload_delay` of the opening `links`, or 0 if none is opening."""
+    opening = (link for link in links if link.state is LinkState.OPENING)
+    return min((link.overload_delay(now) for link in opening), default=0.0)

@@ -21,7 +21,7 @@ from itertools import islice
 
 from kvorum._core.call import Promise, too_large
 from kvorum._core.dispatch import Dispatcher, ProtocolViolation
-from kvorum._core.link import Link, LinkState
+from kvorum._core.link import Link, LinkState, shortest_overload_delay
 from kvorum._core.subscriptions import Feed, NodeFeeds, Reader
 from kvorum._errors import Busy, KvorumError, Unauthenticated, WrongCluster, from_wire
 from kvorum._operations import REQUEST_BYTES_MAX
@@ -245,7 +245,9 @@ class WatchRegistry:
             if stream.link.state is LinkState.READY and not stream.link.unwanted
         ]
         if any(self._waiting.values()):
-            wakes.append(self._assigned_at + ASSIGN_SECONDS)
+            links = (stream.link for stream in self._streams.values())
+            delay = 0.0 if wakes else shortest_overload_delay(links, self._assigned_at)
+            wakes.append(self._assigned_at + ASSIGN_SECONDS + delay)
         return min(wakes, default=None)
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:

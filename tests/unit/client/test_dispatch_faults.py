@@ -211,3 +211,33 @@ def test_call_left_at_silent_former_leader_is_sent_to_new_leader():
     setup.answer(write, done())
     (read,) = setup.pass_time(0.6)
     assert (read.address, read.command) == ("n2:1", "get")
+
+
+def test_client_polls_rarely_while_connections_open_slowly_but_keeps_deadlines() -> None:
+    setup = Setup()
+    setup.get(timeout=30)
+    setup.pass_time(4)
+    wakes, end = 0, setup.now + 4
+    while (wake := setup.dispatcher.wake_at()) is not None and wake < end:
+        setup.pass_time(max(wake - setup.now, 0.001))
+        wakes += 1
+    assert wakes < 10
+    urgent = setup.get(timeout=0.1)
+    assert setup.dispatcher.wake_at() == pytest.approx(setup.now + 0.1)
+    setup.pass_time(0.11)
+    assert urgent.done()
+    setup.open(setup.leader)
+    assert [request.address for request in setup.flush()] == [setup.leader]
+
+
+def test_follower_is_rarely_asked_while_connection_to_leader_opens_slowly() -> None:
+    setup = Setup()
+    setup.get(timeout=30)
+    setup.pass_time(4)
+    setup.open("n2:1")
+    asked = 0
+    for _ in range(400):
+        for request in setup.pass_time(0.01):
+            setup.answer(request, error_result(wire.NOT_LEADER, leader=setup.leader))
+            asked += 1
+    assert 2 <= asked <= 5
