@@ -7,6 +7,7 @@
     python -m bench revisions      client rows, relative to another revision (--baseline DIR)
     python -m bench storage        disk use, bytes written and CPU time of loads and catch-ups
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
+    python -m bench availability   recovery from faults with TLS, auth and many clients
 
 docs/develop/benchmarks.md explains the results.
 """
@@ -18,7 +19,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench import etcd_api, large, library, ratios, report, storage, transactions
+from bench import availability, etcd_api, large, library, ratios, report, storage, transactions
 from bench.load import KEY_COUNT
 from bench.machine import describe
 from bench.systems import KvorumSystem
@@ -29,8 +30,9 @@ ROWS = {
     "client": library.CLIENT_ROWS,
     "options": library.OPTION_ROWS,
     "revisions": library.CLIENT_ROWS,
+    "availability": availability.ROWS,
 }
-"""The workloads of each benchmark that compares two clusters."""
+"""The workloads that ``--rows`` selects from."""
 BENCHMARKS = (*ROWS, "transactions", "storage", "large")
 
 
@@ -65,6 +67,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             return cases
         case "large":
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
+        case "availability":
+            results = availability.measure(directory, options.rows, rounds, options.clients, _log)
         case "storage":
             results = await storage.measure(directory, gib or 0.5, rounds, options.baseline, _log)
         case _:
@@ -136,6 +140,7 @@ def _parser() -> argparse.ArgumentParser:
         help="installed packages, for revisions and storage",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
+    add("--clients", type=int, help="for availability: clients (default: depends on the row)")
     add("--gib", type=float, help="GiB of values (default: large 10; storage 0.5)")
     return parser
 

@@ -154,14 +154,19 @@ async def _miss_writes(cluster: Cluster, keys: int) -> dict[str, float]:
     }
 
 
+def compile_library(name: str, directory: Path) -> Path:
+    """Compile the C file `name` of this package into `directory`, for use with LD_PRELOAD."""
+    if shutil.which("cc") is None:
+        raise SystemExit("the benchmark needs a C compiler; install one as 'cc'")
+    library, source = (directory / name).with_suffix(".so"), Path(__file__).with_name(name)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+    return library
+
+
 @contextlib.contextmanager
 def _slow_reads(directory: Path) -> Iterator[None]:
     """Add 1 ms to the reads of the nodes that start during the block."""
-    if shutil.which("cc") is None:
-        raise SystemExit("the benchmark needs a C compiler; install one as 'cc'")
-    library, source = directory / "slow_reads.so", Path(__file__).with_name("slow_reads.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
-    os.environ["LD_PRELOAD"] = str(library)
+    os.environ["LD_PRELOAD"] = str(compile_library("slow_reads.c", directory))
     try:
         yield
     finally:

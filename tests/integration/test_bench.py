@@ -40,6 +40,12 @@ def test_etcd_benchmark_runs_every_workload_of_the_go_client(tmp_path: Path) -> 
     assert {result["name"].partition("-")[0] for result in results} == workloads
 
 
+@pytest.mark.slow
+def test_availability_benchmark_serves_all_clients_after_a_failover(tmp_path: Path) -> None:
+    (result,) = run_benchmark(tmp_path, "availability", "--rows", "clients", "--clients", "10")
+    assert result["rounds"]["kill-clients: failed puts"] == [0]
+
+
 def test_large_benchmark_on_too_small_a_disk_exits_with_a_remedy() -> None:
     command = [sys.executable, "-m", "bench", "large", "--gib", "1e9"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)

@@ -1,0 +1,196 @@
+"""Measure how three nodes with TLS and auth recover from a fault. Each round uses a new cluster."""
+
+import asyncio
+import contextlib
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from bench.crowd import PASSWORD, put_fails
+from bench.large import Results
+from bench.ratios import Row
+from bench.storage import compile_library
+from kvorum import TLS, AsyncClient, KvorumError
+from tests.chaos import network
+from tests.chaos.topology import NetworkFaults
+from tests.kit.certificates import Authority
+from tests.kit.cluster import Cluster, Location, eventually, loopback
+
+ROWS = (
+    Row("kill-clients", "kill", 1000, "certificate"),
+    Row("kill-locks", "kill", 200, "password"),
+    Row("slow-disk", "slow", 16, "certificate"),
+    Row("hung-disk", "hung", 16, "certificate"),
+    Row("cut-link", "cut", 16, "certificate"),
+)
+NAMES = ("n1", "n2", "n3")
+CLIENT_PROCESSES = 2
+SYNC_SECONDS = {"slow": 2, "hung": 3600}
+OBSERVATION_SECONDS = 12.0
+"""Longer than the default TTL of a lock, and than the time after which accounts are stale."""
+NORMAL_SECONDS_MAX = 0.25
+PAUSE_SECONDS = 0.1
+
+
+def measure(
+    directory: Path,
+    rows: Sequence[Row],
+    rounds: int,
+    clients: int | None,
+    log: Callable[[str], None],
+) -> Results:
+    """Run `rows`. `clients` overrides their numbers of clients."""
+    results = Results()
+    for row in list(rows) * rounds:
+        if row.operation == "cut" and (reason := network.missing()):
+            log(f"skipping {row.name}: {reason}")
+            continue
+        # A round has its own thread, because it may enter a network namespace.
+        with tempfile.TemporaryDirectory(dir=directory) as name, ThreadPoolExecutor(1) as thread:
+            values = thread.submit(
+                asyncio.run, _run(Path(name), row, clients or row.in_flight)
+            ).result()
+        log(f"{row.name}: {values}")
+        results.add({f"{row.name}: {name}": value for name, value in values.items()})
+    return results
+
+
+async def _run(directory: Path, row: Row, clients: int) -> dict[str, float]:
+    async with contextlib.AsyncExitStack() as stack:
+        locations = loopback(len(NAMES))
+        if row.operation == "cut":
+            net = stack.enter_context(network.network((*NAMES, "client")))
+            network.enter(net.topology.namespace("client"))
+            locations = [net.location(name) for name in NAMES]
+        elif row.operation in SYNC_SECONDS:
+            preload = f"LD_PRELOAD={compile_library('slow_syncs.c', directory)}"
+            locations = [
+                Location(one.address, ("env", preload, f"SYNC_DELAY={directory / name}.delay"))
+                for name, one in zip(NAMES, locations, strict=True)
+            ]
+        partitions = 1 if row.operation == "kill" else 4
+        cluster = Cluster(directory, locations=locations, options=[f"--partitions={partitions}"])
+        stack.callback(cluster.end)
+        authority = Authority(directory / "certificates")
+        cluster.client_tls = TLS(*authority.user("admin").paths())
+        admin = await stack.enter_async_context(cluster.client())
+        users = [f"user{number}" if row.setup == "password" else "" for number in range(clients)]
+        await _start(cluster, authority, admin, users)
+        if row.operation == "kill":
+            holder = "machine" if any(users) else "admin"
+            return await _kill_leader(cluster, admin, authority.user(holder).paths(), users, stack)
+
+        async def are_leaders_spread() -> bool:
+            leaders[:] = [(await cluster.leader(group)).name for group in range(partitions + 1)]
+            return set(leaders[1:]) == set(NAMES)
+
+        def inject() -> None:
+            if row.operation == "cut":
+                link = leaders[0], next(name for name in leaders if name != leaders[0])
+                net.set(NetworkFaults(frozenset((link, link[::-1]))))
+            else:
+                (directory / f"{leaders[1]}.delay").write_bytes(bytes(SYNC_SECONDS[row.operation]))
+
+        leaders: list[str] = []
+        await eventually(are_leaders_spread, "every node leads a partition")
+        writers = [await stack.enter_async_context(cluster.client(timeout=5)) for _ in users]
+        values = await _observe(writers, inject)
+        await asyncio.gather(*(kv.close() for kv in writers))
+        return values
+
+
+async def _start(
+    cluster: Cluster, authority: Authority, admin: AsyncClient, users: Sequence[str]
+) -> None:
+    async def is_auth_enabled() -> bool:
+        with contextlib.suppress(KvorumError):  # a node may still be starting
+            await admin.enable_auth()
+            return True
+        return False
+
+    for node in cluster.nodes:
+        ca, certificate, key = authority.node(node.name, [node.address.partition(":")[0]]).paths()
+        node.start("--tls-ca", ca, "--tls-certificate", certificate, "--tls-key", key)
+    await admin.add_role("all")
+    await admin.grant("all", prefix="", read=True, write=True, capabilities=["users", "status"])
+    await admin.add_user("admin", roles=["all"])
+    await asyncio.gather(
+        *(admin.add_user(user, password=PASSWORD, roles=["all"]) for user in users if user)
+    )
+    await eventually(is_auth_enabled, "auth is enabled")
+    await cluster.caught_up(group=0)
+
+
+async def _kill_leader(
+    cluster: Cluster,
+    admin: AsyncClient,
+    files: Sequence[str],
+    users: Sequence[str],
+    stack: contextlib.AsyncExitStack,
+) -> dict[str, float]:
+    def ask(crowd: "subprocess.Popen[bytes]", method: str) -> int:
+        assert crowd.stdin is not None
+        assert crowd.stdout is not None
+        crowd.stdin.write(f"{method}\n".encode())
+        return int(crowd.stdout.readline())
+
+    async def run(method: str) -> tuple[float, int]:
+        started = time.monotonic()
+        counts = await asyncio.gather(*(asyncio.to_thread(ask, one, method) for one in crowds))
+        return time.monotonic() - started, sum(counts)
+
+    async def term() -> int:
+        return (await admin.status((await cluster.leader()).address)).groups[1].term
+
+    crowds, values = [], {}
+    command = [sys.executable, "-m", "bench.crowd", (await cluster.leader()).address, *files]
+    for number in range(CLIENT_PROCESSES):
+        share = users[number::CLIENT_PROCESSES]
+        crowd = subprocess.Popen(
+            [*command, *share], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+        )
+        crowds.append(stack.enter_context(crowd))
+        stack.callback(crowd.kill)
+    await run("connect")
+    if not any(users):
+        values["one handshake per client, seconds"], _ = await run("handshake")
+    term_before = await term()
+    (await cluster.leader()).kill()
+    seconds, failures = await run("put")
+    values |= {"all served, seconds": seconds, "failed puts": failures}
+    if any(users):
+        await asyncio.sleep(OBSERVATION_SECONDS - seconds)
+        _, values["lost locks"] = await run("lost_locks")
+    return values | {"further elections": await term() - term_before - 1}
+
+
+async def _observe(writers: Sequence[AsyncClient], inject: Callable[[], None]) -> dict[str, float]:
+    """Inject a fault while each of `writers` holds a lock and writes its own key."""
+    slow_until, failures = 0.0, 0
+
+    async def write(kv: AsyncClient, key: str) -> None:
+        nonlocal slow_until, failures
+        while (sent := time.monotonic()) < injected + OBSERVATION_SECONDS:
+            has_failed = await put_fails(kv, key)
+            failures += has_failed
+            if has_failed or time.monotonic() - sent > NORMAL_SECONDS_MAX:
+                slow_until = time.monotonic() - injected
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    keys = {kv: f"{{{number}}}" for number, kv in enumerate(writers)}
+    locks = [kv.lock(key) for kv, key in keys.items()]
+    await asyncio.gather(
+        *(lock.acquire() for lock in locks), *(kv.put(key, "") for kv, key in keys.items())
+    )
+    inject()
+    injected = time.monotonic()
+    await asyncio.gather(*(write(kv, key) for kv, key in keys.items()))
+    return {
+        "normal latency after, seconds": slow_until,
+        "failed puts": failures,
+        "lost locks": sum(not lock.held for lock in locks),
+    }
