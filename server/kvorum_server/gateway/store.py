@@ -59,7 +59,7 @@ async def serve_get(backend: Backend, message: bytes, context: TaskCall) -> None
                 break
             response = b""
             await context.wait_for_capacity(size)
-            backend.check_credentials("get")
+            backend.check_credentials("Store/Get")
             timeout = cluster_timeout(context.time_remaining())
     finally:
         backend.limits.end_call(backend.connection)
