@@ -13,8 +13,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvorum_server.compilation import is_compiled
+from tests.kit import programs
 from tests.soak.evidence import Evidence, Note, path_of
 from tests.soak.run import delete_node_data, soak
+from tests.soak.size import SIZES
 from tests.soak.verdict import verdict_of
 
 INTERRUPTED = 130
@@ -33,11 +35,13 @@ def main(arguments: Sequence[str]) -> int:
             parser.error(f"--minutes is {options.minutes:g}; give a positive number")
         if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
             parser.error(f"{directory} is not an empty directory; give another --report")
+        if reason := programs.missing("etcdctl"):
+            parser.error(reason)
         directory.mkdir(parents=True, exist_ok=True)
         core = "compiled" if is_compiled() else "interpreted"
         print(f"Running {core} nodes for {options.minutes:g} minutes in {directory}", flush=True)
         try:
-            asyncio.run(_soak_until_signal(directory.resolve(), 60 * options.minutes))
+            asyncio.run(_soak_until_signal(directory.resolve(), 60 * options.minutes, options.size))
         except asyncio.CancelledError:
             delete_node_data(directory)
             print("Interrupted. All processes have been stopped.", file=sys.stderr)
@@ -52,8 +56,8 @@ def main(arguments: Sequence[str]) -> int:
     return 1 if verdict.findings else 0
 
 
-async def _soak_until_signal(directory: Path, seconds: float) -> None:
-    task = asyncio.create_task(soak(directory, seconds))
+async def _soak_until_signal(directory: Path, seconds: float, size: str) -> None:
+    task = asyncio.create_task(soak(directory, seconds, size))
     for number in (signal.SIGINT, signal.SIGTERM):
         # A second signal must not interrupt the cleanup.
         asyncio.get_running_loop().add_signal_handler(
@@ -66,6 +70,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     add = parser.add_argument
     add("--minutes", type=float, default=60.0, help="duration of the load (default: 60)")
+    add("--size", choices=SIZES, default="full", help="number of clients and keys (default: full)")
     add(
         "--report",
         type=Path,

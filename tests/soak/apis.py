@@ -33,7 +33,6 @@ ETCD_TAG = "soak"
 TAG = b"{%s}" % ETCD_TAG.encode()
 TIMEOUT_SECONDS = 5.0
 CONNECTION_SECONDS = 15.0
-CONNECTIONS_PER_LOGIN = 4
 GENERATIONS_END = GENERATIONS[:-1] + b"0"
 
 TRANSIENT_STATUSES = (
@@ -135,12 +134,14 @@ class SdkApi:
 class GrpcConnection:
     """A TLS channel and a token. The channel moves to the next node at regular intervals."""
 
-    def __init__(self, endpoints: Sequence[str], ca: str, first: int) -> None:
+    def __init__(self, endpoints: Sequence[str], ca: str, first: int, token_seconds: int) -> None:
         self._endpoints = endpoints
         self._credentials = grpc.ssl_channel_credentials(Path(ca).read_bytes())
         self._next = first
         self._expires_at = 0.0
-        self._connections_until_login = 0
+        self._login_at = 0.0
+        self._login_seconds = token_seconds / 4
+        self._seconds = min(CONNECTION_SECONDS, self._login_seconds)
         self._channel: Any = None
         self._options: dict[str, Any] = {}
 
@@ -156,16 +157,15 @@ class GrpcConnection:
             )
             try:
                 await asyncio.wait_for(self._channel.channel_ready(), 1.0)
-                if not self._connections_until_login:
+                if time.monotonic() >= self._login_at:
                     self._options = {"timeout": TIMEOUT_SECONDS, "metadata": [await self._login()]}
-                    self._connections_until_login = CONNECTIONS_PER_LOGIN
+                    self._login_at = time.monotonic() + self._login_seconds
             except (TimeoutError, grpc.aio.AioRpcError) as error:
                 if not isinstance(error, TimeoutError) and not is_transient(error):
                     raise
                 await self.disconnect()
                 continue
-            self._connections_until_login -= 1
-            self._expires_at = time.monotonic() + CONNECTION_SECONDS
+            self._expires_at = time.monotonic() + self._seconds
 
     async def disconnect(self) -> None:
         """Close the channel, if it is open."""
@@ -244,7 +244,7 @@ class StoreApi(GrpcConnection):
             # A resumed watch may repeat the changes of one revision.
             repeatable = set(latest)
             async with _watching(self):
-                options = self._options | {"timeout": CONNECTION_SECONDS}
+                options = self._options | {"timeout": self._seconds}
                 async for message in start_call(self._channel, request, **options):
                     for item in (change.item for change in message.changes):
                         event = _event(
@@ -312,7 +312,7 @@ class EtcdApi(GrpcConnection):
             async with _watching(self):
                 create = {"key": GENERATIONS, "range_end": GENERATIONS_END}
                 request = etcd.WatchRequest(create_request=create | {"start_revision": revision})
-                options = self._options | {"timeout": CONNECTION_SECONDS}
+                options = self._options | {"timeout": self._seconds}
                 stream = EtcdStub(self._channel).Watch(iter([request]), **options)
                 async for response in stream:
                     assert not response.canceled, f"the etcd watch was canceled: {response}"

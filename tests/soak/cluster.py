@@ -17,6 +17,7 @@ from tests.simulator.checks.checkers import require
 from tests.simulator.checks.isolation import check_total
 from tests.soak.apis import ETCD_TAG, TAG, USER
 from tests.soak.load import ACCOUNTS, DATA, DOCUMENTS
+from tests.soak.size import Size
 
 # With the defaults, caches and histories grow for an hour or longer, which would hide a leak.
 # With these values, they reach their limits within a minute.
@@ -34,20 +35,23 @@ OPTIONS = (
 class SoakCluster(GuardedCluster):
     """Three nodes with TLS, auth and two partitions. A failed operation raises an exception."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, options=OPTIONS)
+    def __init__(self, directory: Path, size: Size) -> None:
+        self._size = size
+        self._node_options = (*OPTIONS, "--token-lifetime-ms", str(1000 * size.token_seconds))
+        super().__init__(directory, options=self._node_options)
         self._directory = directory
         self._survivor: NodeProcess | None = None
         self._backups = 0
         self.admin = AsyncClient(self.endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=self.client_tls)
 
     async def ready(self) -> None:
-        """Enable auth, and add the unprivileged user that sends the load."""
+        """Enable auth, and add the unprivileged users that send the load."""
         await super().ready()
         await self.admin.add_role(USER)
         for prefix in (TAG, DATA):
             await self.admin.grant(USER, prefix=prefix, read=True, write=True)
-        await self.admin.add_user(USER, password=PASSWORD, roles=[USER])
+        for user in (*map(self._size.user, range(self._size.users)), USER):
+            await self.admin.add_user(user, password=PASSWORD, roles=[USER])
 
         async def user_is_known() -> bool:
             for node in self.nodes:
@@ -114,7 +118,7 @@ class SoakCluster(GuardedCluster):
         shutil.rmtree(lost.data)
         await self.admin.replace_member(lost.name)
         others = ",".join(node.address for node in self.nodes if node is not lost)
-        arguments = ["--join", others, *OPTIONS]
+        arguments = ["--join", others, *self._node_options]
         node = NodeProcess(lost.name, Location(lost.address), self._directory, arguments)
         self.nodes[self.nodes.index(lost)] = node
         node.start(*self.flags(node.name))

@@ -14,7 +14,15 @@ from tests.chaos.records import Record
 APIS = ("sdk", "grpc", "etcd")
 """The APIs under load. The client number of a history record is an index into this tuple."""
 
-WORKLOADS = ("documents", "transfers", "visitors", "cleanup", *(f"{api} leases" for api in APIS))
+WORKLOADS = (
+    "documents",
+    "transfers",
+    "visitors",
+    "cleanup",
+    "fleet",
+    "new keys",
+    *(f"{api} leases" for api in APIS),
+)
 """The workloads that verify their own results and record each round as a Note."""
 
 

@@ -1,19 +1,18 @@
 """The client process of a soak run, which sends a mixed load at a fixed rate.
 
-``python -m tests.soak.load ENDPOINTS DIRECTORY CA CERTIFICATE KEY`` prints one line when the load
-has started, and runs until its standard input is closed. It writes all results to DIRECTORY and
-keeps none in memory, so that growth of its memory indicates a leak in a client.
+``python -m tests.soak.load SIZE ENDPOINTS DIRECTORY CA CERTIFICATE KEY`` prints one line when the
+load has started, and runs until its standard input is closed. It writes all results to DIRECTORY
+and keeps none in memory, so that growth of its memory indicates a leak in a client.
 """
 
 import asyncio
 import contextlib
 import gc
-import itertools
 import random
 import sys
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable
 from functools import partial
 from pathlib import Path
 
@@ -23,7 +22,7 @@ from tests.chaos.workload import GENERATIONS, Workload, generation_at, generatio
 from tests.chaos.workload import scan_of as scan_of_generation
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.guarded import PASSWORD
-from tests.simulator.checks.checkers import Violation, require
+from tests.simulator.checks.checkers import require
 from tests.simulator.checks.isolation import check_total
 from tests.simulator.checks.operations import Found, Get, Increment, Operation
 from tests.soak.apis import (
@@ -36,9 +35,10 @@ from tests.soak.apis import (
     SdkApi,
     StoreApi,
     describe,
-    is_transient,
 )
-from tests.soak.evidence import APIS, Note, Recorder
+from tests.soak.evidence import APIS, Recorder
+from tests.soak.rounds import Workloads
+from tests.soak.size import SIZES, Size
 
 WORKERS_PER_API = 2
 WORKER_RATE, DOCUMENT_RATE, TRANSFER_RATE, VISITOR_RATE, LEASE_RATE = 6.0, 6.0, 1.0, 0.25, 0.25
@@ -54,15 +54,20 @@ END_KEY = GENERATIONS + b"end"
 """The last key that is written. A watcher has received all events when it receives this one."""
 
 
-class Load:
+class Load(Workloads):
     """The workloads, which share one long-lived SDK client `kv`."""
 
     def __init__(
-        self, kv: kvorum.AsyncClient, endpoints: list[str], tls: kvorum.TLS, recorder: Recorder
+        self,
+        size: Size,
+        kv: kvorum.AsyncClient,
+        endpoints: list[str],
+        tls: kvorum.TLS,
+        recorder: Recorder,
     ) -> None:
-        self._kv, self._endpoints, self._tls, self._recorder = kv, endpoints, tls, recorder
+        super().__init__(recorder)
+        self._size, self._kv, self._endpoints, self._tls = size, kv, endpoints, tls
         self._apis: list[Api] = []
-        self._stopping = asyncio.Event()
         self._generations_in_use: dict[int, int] = {}
         self._oldest_generation = generation_at(time.monotonic_ns())
         self._acknowledged: dict[str, bytes] = {}
@@ -81,9 +86,7 @@ class Load:
             async with asyncio.TaskGroup() as workers:
                 for workload in self._workloads():
                     workers.create_task(workload)
-                print("started", flush=True)
-                await _end_of_input()
-                self._stopping.set()
+                await self._run_until_stopped()
             await self._kv.put(TAG + END_KEY, b"", **timeout_options)
             # The events of a watcher that is still behind are reported as lost.
             for task in (await asyncio.wait(watching, timeout=WAIT_TIMEOUT_SECONDS))[1]:
@@ -111,24 +114,10 @@ class Load:
         if name == "sdk":
             return SdkApi(self._kv)
         kind = StoreApi if name == "grpc" else EtcdApi
-        self._apis.append(kind(self._endpoints, str(self._tls.ca), len(self._apis)))
+        self._apis.append(
+            kind(self._endpoints, str(self._tls.ca), len(self._apis), self._size.token_seconds)
+        )
         return self._apis[-1]
-
-    async def _rounds(
-        self, rate: float, may_stop: Callable[[], bool] = lambda: True
-    ) -> AsyncIterator[int]:
-        """Yield round numbers at an average of `rate` per second, without bursts after a delay.
-
-        Stop when the run has ended and `may_stop` returns True.
-        """
-        due = time.monotonic()
-        for number in itertools.count():
-            yield number
-            due = max(due + random.uniform(0, 2 / rate), time.monotonic())
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), due - time.monotonic())
-            if self._stopping.is_set() and may_stop():
-                return
 
     async def _collect_garbage(self) -> None:
         """Collect regularly, so that the samples show retained memory, not collector timing."""
@@ -174,30 +163,6 @@ class Load:
                     return
 
     # --- Workloads that verify their own results ---
-
-    async def _repeat(
-        self, name: str, rate: float, step: Callable[[int], Awaitable[None]], api: Api | None = None
-    ) -> None:
-        # A workload must recover from its last error before the load ends.
-        has_failed = False
-        async for number in self._rounds(rate, lambda: not has_failed):  # noqa: B023
-            begin, has_failed = time.monotonic_ns(), False
-            try:
-                await step(number)
-                self._recorder.add(Note("success", name, begin, time.monotonic_ns()))
-            except Violation as violation:
-                self._recorder.add(
-                    Note("violation", name, begin, time.monotonic_ns(), str(violation))
-                )
-            except REQUEST_ERRORS as error:
-                self._note_error(name, begin, error)
-                has_failed = is_transient(error)
-                if api is not None:
-                    await api.disconnect()
-
-    def _note_error(self, subject: str, begin_ns: int, error: Exception) -> None:
-        kind = "error" if is_transient(error) else "violation"
-        self._recorder.add(Note(kind, subject, begin_ns, time.monotonic_ns(), describe(error)))
 
     async def _delete_old_generations(self, _: int) -> None:
         """Record the final state of the key sets that are no longer in use, and delete them."""
@@ -282,27 +247,24 @@ class Load:
         require(age >= ttl_seconds, f"{key!r} expired after {age:.2f} s of {ttl_seconds} s")
 
 
-async def _end_of_input() -> None:
-    # A thread that reads the input would keep the process alive after a workload has crashed.
-    reader = asyncio.StreamReader()
-    protocol = asyncio.StreamReaderProtocol(reader)
-    await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
-    await reader.read()
-
-
 async def _exists(api: Api, key: bytes) -> bool:
+    await api.connect()
     outcome = await api.perform(Get(key))
     assert isinstance(outcome, Found)
     return bool(outcome.items)
 
 
-async def _main(endpoints: str, directory: str, ca: str, certificate: str, key: str) -> None:
+async def _main(
+    size: str, endpoints: str, directory: str, ca: str, certificate: str, key: str
+) -> None:
     client = kvorum.AsyncClient(
         endpoints, timeout=TIMEOUT_SECONDS, tls=ca, user=USER, password=PASSWORD
     )
     with Recorder(Path(directory)) as recorder:
         async with client as kv:
-            await Load(kv, endpoints.split(","), kvorum.TLS(ca, certificate, key), recorder).run()
+            await Load(
+                SIZES[size], kv, endpoints.split(","), kvorum.TLS(ca, certificate, key), recorder
+            ).run()
 
 
 if __name__ == "__main__":

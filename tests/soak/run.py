@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -16,6 +17,7 @@ from tests.simulator.checks.checkers import require
 from tests.soak.apis import USER
 from tests.soak.cluster import SoakCluster, measure_process
 from tests.soak.evidence import Note, Recorder, Sample, path_of
+from tests.soak.size import SIZES
 
 SAMPLE_SECONDS = 3.0
 PROGRESS_SECONDS = 60.0
@@ -36,17 +38,20 @@ SCHEDULE: tuple[tuple[float, str, Callable[[SoakCluster], Awaitable[None]]], ...
 """The operations, each with the fraction of the run at which it starts."""
 
 
-async def soak(directory: Path, seconds: float) -> None:
+async def soak(directory: Path, seconds: float, size: str) -> None:
     """Run for at least `seconds`, and record the results and any failure in `directory`."""
-    cluster = SoakCluster(directory)
+    cluster = SoakCluster(directory, SIZES[size])
     with Recorder(directory) as recorder, forking_nodes(process_group=0):
         failures: list[str] = []
         try:
             cluster.start()
             async with cluster.admin:
                 await cluster.ready()
-                async with _running_load(cluster, directory) as load:
-                    await _Run(cluster, load, recorder, directory, seconds).execute()
+                async with (
+                    _running("fleet", size, cluster, directory) as fleet,
+                    _running("load", size, cluster, directory) as load,
+                ):
+                    await _Run(cluster, load, fleet, recorder, directory, seconds).execute()
         except* Exception as errors:  # noqa: BLE001 - each one becomes a finding
             failures += (f"{type(error).__name__}: {error}" for error in errors.exceptions)
         finally:
@@ -63,31 +68,32 @@ def delete_node_data(directory: Path) -> None:
 
 
 @contextlib.asynccontextmanager
-async def _running_load(
-    cluster: SoakCluster, directory: Path
+async def _running(
+    name: str, size: str, cluster: SoakCluster, directory: Path
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     files = cluster.authority.user(USER)
-    arguments = [cluster.endpoints, str(directory), files.ca, files.certificate, files.key]
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("KVORUM_")}
-    with (directory / "load.log").open("wb") as log:
+    arguments = [size, cluster.endpoints, str(directory), files.ca, files.certificate, files.key]
+    environment = {k: v for k, v in os.environ.items() if not k.startswith(("KVORUM_", "ETCDCTL_"))}
+    with (directory / f"{name}.log").open("wb") as log:
         load = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "tests.soak.load", *arguments),
+            *(sys.executable, "-m", f"tests.soak.{name}", *arguments),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=log,
+            process_group=0,
             env=environment | {"PYTHONPATH": python_path()},
         )
     assert load.stdin is not None
     assert load.stdout is not None
     try:
-        require(bool(await load.stdout.readline()), f"the load did not start; see {log.name}")
+        require(bool(await load.stdout.readline()), f"the {name} did not start; see {log.name}")
         yield load
         load.stdin.close()
         code = await asyncio.wait_for(load.wait(), 4 * WAIT_TIMEOUT_SECONDS)
-        require(code == 0, f"the load exited with code {code}; see {log.name}")
+        require(code == 0, f"the {name} exited with code {code}; see {log.name}")
     finally:
         if load.returncode is None:
-            load.kill()
+            os.killpg(load.pid, signal.SIGKILL)  # includes the Go watchers
         await load.communicate()
 
 
@@ -96,12 +102,13 @@ class _Run:
         self,
         cluster: SoakCluster,
         load: asyncio.subprocess.Process,
+        fleet: asyncio.subprocess.Process,
         recorder: Recorder,
         directory: Path,
         seconds: float,
     ) -> None:
         self._cluster, self._load, self._recorder = cluster, load, recorder
-        self._directory, self._seconds = directory, seconds
+        self._fleet, self._directory, self._seconds = fleet, directory, seconds
         self._begin_ns = time.monotonic_ns()
         self._is_disrupted = False
         self._memory: dict[str, float] = {}
@@ -132,6 +139,7 @@ class _Run:
     async def _sample(self) -> None:
         while True:
             require(self._load.returncode is None, "the load exited unexpectedly; see load.log")
+            require(self._fleet.returncode is None, "the fleet exited unexpectedly; see fleet.log")
             measured = {
                 "client": measure_process(self._load.pid),
                 "machine": {"load average": os.getloadavg()[0]},

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.kit import programs
 from tests.soak.evidence import APIS, Evidence
 from tests.soak.run import SCHEDULE, soak
 from tests.soak.verdict import MEASURED, verdict_of
@@ -15,7 +16,8 @@ from tests.soak.verdict import MEASURED, verdict_of
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_short_run_completes_its_schedule_without_findings(tmp_path: Path) -> None:
-    await soak(tmp_path, seconds=15)
+    programs.require("etcdctl")
+    await soak(tmp_path, seconds=13, size="small")
     evidence = Evidence.read(tmp_path)
     assert verdict_of(evidence).findings == []
     assert sum(note.kind == "disruption" for note in evidence.notes) == len(SCHEDULE)

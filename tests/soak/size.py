@@ -1,0 +1,46 @@
+"""The sizes of a soak run."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """The scale of the fleet. Each client writes once in `client_seconds`."""
+
+    clients: int
+    users: int
+    client_seconds: float
+    locks: int
+    lock_seconds: float
+    go_watchers: int
+    keys_per_second: int
+    token_seconds: int
+
+    def user(self, number: int) -> str:
+        """Return the user of the client or watcher `number`."""
+        return f"service{number % self.users}"
+
+
+SIZES = {
+    "full": Size(
+        clients=1000,
+        users=100,
+        client_seconds=10,
+        locks=200,
+        lock_seconds=10,
+        go_watchers=100,
+        keys_per_second=1000,
+        token_seconds=120,
+    ),
+    # The locks must survive the stalls of a machine that runs other tests.
+    "small": Size(
+        clients=8,
+        users=2,
+        client_seconds=2,
+        locks=2,
+        lock_seconds=60,
+        go_watchers=2,
+        keys_per_second=100,
+        token_seconds=20,
+    ),
+}
