@@ -35,6 +35,7 @@ from kvorum_proto.kv_pb2 import (
     ServerHello,
     WatchedFrame,
 )
+from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken
 
 WIRE_VERSION = 1
@@ -357,10 +358,10 @@ class Pump(Generic[Frame]):
         started_at = self.loop.time()
         # The hello has no cluster id; the core checks the node's before sending requests.
         hello = ClientHello(wire_version=WIRE_VERSION)
-        async with asyncio.timeout(TLS_SECONDS_MAX):
+        async with stepped_timeout(TLS_SECONDS_MAX):
             await stream.write(ClientFrame(hello=hello).SerializeToString())
         # A slow connect indicates a busy node, and another attempt would add to its load.
-        async with asyncio.timeout(HELLO_SECONDS + self.loop.time() - started_at):
+        async with stepped_timeout(HELLO_SECONDS + self.loop.time() - started_at):
             return await stream.read()
 
     def _receive(self, link: Link, data: bytes) -> None:

@@ -30,6 +30,7 @@ from aiohappyeyeballs import start_connection
 
 from kvorum_proto.net.certificate_names import Names, names_in
 from kvorum_proto.net.endpoints import is_literal
+from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.net.tls import ANY_NODE, TLS_NOT_SUPPORTED, TLS_REQUIRED, Tls, reason_of
 from kvorum_proto.threads import getaddrinfo
 
@@ -503,17 +504,18 @@ async def _reach(
 ) -> tuple[asyncio.Transport, AnyProtocol]:
     """Connect to the first address of `host` that responds. Raise OSError if none does."""
     loop = asyncio.get_running_loop()
-    async with asyncio.timeout(CONNECT_SECONDS_MAX):
+    async with stepped_timeout(CONNECT_SECONDS_MAX):
         if not is_literal(host):
             found = await getaddrinfo(host, port, socket.SOCK_STREAM)
         elif security:
             found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         else:
             return await loop.create_connection(make, host, port)
-        connection = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_SECONDS)
+        delay = NEXT_ADDRESS_SECONDS if len(found) > 1 else None
+        connection = await start_connection(found, happy_eyeballs_delay=delay)
     # The long timeout is for a busy node. The kernel detects a dead machine earlier.
     _keep_alive(connection, UNACKNOWLEDGED_MS_MAX)
-    async with asyncio.timeout(TLS_SECONDS_MAX):
+    async with stepped_timeout(TLS_SECONDS_MAX):
         return await loop.create_connection(make, sock=connection, **security)
 
 

@@ -5,6 +5,7 @@ import contextlib
 import random
 from collections.abc import Callable, Coroutine
 
+from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.peer_pb2 import PeerHello
 from kvorum_proto.wire.stream import Stream, StreamBroken
 from kvorum_server.peers.codec import MalformedFrame
@@ -220,7 +221,7 @@ class PeerConnections:
 async def _read_hello(stream: AnyStream) -> bytes | None:
     """Return the peer's first frame. Raise StreamBroken on timeout."""
     try:
-        async with asyncio.timeout(HELLO_SECONDS_MAX):
+        async with stepped_timeout(HELLO_SECONDS_MAX):
             return await stream.read()
     except TimeoutError:
         raise StreamBroken(

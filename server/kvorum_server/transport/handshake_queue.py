@@ -62,7 +62,8 @@ class HandshakeQueue:
             while waiting and started < STARTS_PER_ITERATION:
                 # The source with the fewest sockets is first, so that a flood delays only itself.
                 # The newest socket is first, because the client of the oldest is about to time out.
-                accepted = next(reversed(min(reversed(waiting.values()), key=len)))
+                sockets = min(reversed(waiting.values()), key=len)
+                accepted = next(reversed(sockets))
                 is_open = _is_open(accepted)
                 self.remove(accepted, may_start=is_open)
                 started += is_open

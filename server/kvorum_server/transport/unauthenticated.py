@@ -68,7 +68,8 @@ class _BySource:
                 del self.groups[connection.network]
 
     def oldest_of_busiest(self) -> UnauthenticatedConnection:
-        return next(iter(max(self.groups.values(), key=len)))
+        busiest = max(self.groups.values(), key=len)
+        return next(iter(busiest))
 
 
 class UnauthenticatedConnections:

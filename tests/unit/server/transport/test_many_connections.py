@@ -14,6 +14,7 @@ from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire import stream
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.transport import connection, protocol_detector
+from kvorum_server.transport.handshake_queue import STARTS_PER_ITERATION
 from tests.kit.certificates import Authority
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.unit.server.transport.listener_setup import listening
@@ -65,7 +66,7 @@ async def test_stalled_handshakes_start_gradually_and_block_no_client(tmp_path: 
     async with tls_listener(tmp_path) as handshakes:
         for _ in range(40):
             handshakes.start("stalled")
-        assert await handshakes.wait_for(40) <= 4
+        assert await handshakes.wait_for(40) <= 2 * STARTS_PER_ITERATION
         assert (await stream.names_at(handshakes.address, handshakes.tls)).node == "n1"
 
 

@@ -1,0 +1,31 @@
+"""A timeout that tolerates an overloaded event loop."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+STEPS = 8
+
+
+@contextlib.asynccontextmanager
+async def stepped_timeout(seconds: float) -> AsyncIterator[None]:
+    """Like ``asyncio.timeout``, but a long loop iteration uses one of STEPS parts of `seconds`.
+
+    An overloaded process would otherwise discard connections whose responses have already arrived.
+    """
+    timer: asyncio.TimerHandle
+
+    def step(remaining: int) -> None:
+        nonlocal timer
+        if remaining:
+            timer = loop.call_later(seconds / STEPS, step, remaining - 1)
+        else:
+            timeout.reschedule(loop.time())
+
+    loop = asyncio.get_running_loop()
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(seconds / STEPS, step, STEPS - 1)
+        try:
+            yield
+        finally:
+            timer.cancel()
