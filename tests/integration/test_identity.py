@@ -16,9 +16,11 @@ import pytest
 from kvorum import TLS, AsyncClient, PermissionDenied, Unauthenticated, Watch
 from kvorum._cluster.identity import IdentityMethods
 from kvorum_cli.main import run
+from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually
+from tests.kit.etcd_stub import EtcdStub
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.kit.store_stub import final_status, read_changes, start_call
 
@@ -104,11 +106,11 @@ async def test_certificate_user_cannot_give_itself_a_password(cluster: GuardedCl
             await team.set_password("team", "mine")
 
 
-def grpc_channel(cluster: GuardedCluster, user: str) -> grpc.aio.Channel:
+def grpc_channel(cluster: GuardedCluster, user: str, node: int = 0) -> grpc.aio.Channel:
     files = cluster.authority.user(user)
     ca, key, chain = (Path(path).read_bytes() for path in (files.ca, files.key, files.certificate))
     return grpc.aio.secure_channel(
-        cluster.nodes[0].address, grpc.ssl_channel_credentials(ca, key, chain)
+        cluster.nodes[node].address, grpc.ssl_channel_credentials(ca, key, chain)
     )
 
 
@@ -154,27 +156,45 @@ async def test_rotating_the_key_ends_tokens_but_not_passwords_or_certificates(
         assert changes[0].item.value == b"1"
 
 
-async def test_store_opens_one_session_for_each_of_many_users(
-    cluster: GuardedCluster,
-) -> None:
+async def test_follower_opens_one_session_for_each_of_many_users(tmp_path: Path) -> None:
+    names = [f"user{number}" for number in range(70)]
+    async with (
+        guarded_cluster(tmp_path) as cluster,
+        cluster.certified("root") as root,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        await asyncio.gather(*(root.add_user(name, roles=["team"]) for name in names))
+        await cluster.caught_up(0)
+        leader = await cluster.leader()
+        follower = cluster.nodes.index(leader) - 1
+        channels = [
+            await stack.enter_async_context(grpc_channel(cluster, name, follower)) for name in names
+        ]
+
+        async def log_entries() -> int:
+            return sum(group.commit for group in (await root.status(leader.address)).groups)
+
+        for _ in range(2):  # the first round opens the sessions
+            before = await log_entries()
+            for channel in channels:
+                await EtcdStub(channel).Put(etcd.PutRequest(key=b"team/a"))
+        # Opening a session would add an entry to each put.
+        assert await log_entries() - before < 1.5 * len(channels)
+
+
+async def test_store_serves_more_concurrent_users_than_it_keeps_clients_for(tmp_path: Path) -> None:
     names = [f"user{number}" for number in range(128)]
-    async with cluster.certified("root") as root, contextlib.AsyncExitStack() as stack:
+    async with (
+        guarded_cluster(tmp_path, 1, options=("--client-connections-max", "256")) as cluster,
+        cluster.certified("root") as root,
+        contextlib.AsyncExitStack() as stack,
+    ):
         await asyncio.gather(*(root.add_user(name, roles=["team"]) for name in names))
         channels = [await stack.enter_async_context(grpc_channel(cluster, name)) for name in names]
         await asyncio.gather(*(channel.channel_ready() for channel in channels))
         for _ in range(3):
             calls = [start_call(channel, api.PutRequest(key=b"team/a")) for channel in channels]
             assert {await final_status(call) for call in calls} == {("OK", None)}
-
-        async def log_entries() -> int:
-            status = await root.status(cluster.nodes[0].address)
-            return sum(group.commit for group in status.groups)
-
-        before = await log_entries()
-        for channel in channels:
-            await start_call(channel, api.PutRequest(key=b"team/a"))
-        # Opening a session would add an entry to each put.
-        assert await log_entries() - before < 1.25 * len(channels)
 
 
 async def test_store_watch_from_before_auth_ends_with_a_retryable_status(
