@@ -26,7 +26,8 @@ from tests.soak.rounds import Workloads
 from tests.soak.size import SIZES, Size
 
 QUIET_KEY = b"quiet"
-"""The key of the Go watchers, which changes only at the start and at the end."""
+"""The counter that the Go clients watch. It grows so that they resume within the history."""
+QUIET_RATE = 0.3
 STARTING_MAX = 10
 CHURN_RATE = 4
 
@@ -39,21 +40,26 @@ class Fleet(Workloads):
         self._size, self._endpoints, self._tls = size, endpoints, tls
         self._starting = asyncio.Semaphore(STARTING_MAX)
         self._started = asyncio.Semaphore(0)
+        self._quiet_revision = 0
 
     async def run(self) -> None:
         """Run all workloads until standard input is closed."""
         size = self._size
         async with self._client(0) as kv, asyncio.TaskGroup() as tasks:
-            revision = (await kv.put(TAG + QUIET_KEY, "start")).revision
+            await self._count(kv, 0)
+            counting = tasks.create_task(
+                self._repeat("counter", QUIET_RATE, partial(self._count, kv))
+            )
             for number in range(size.clients):
                 tasks.create_task(self._serve(number))
             for number in range(size.go_watchers):
-                tasks.create_task(self._watch(number, revision))
+                tasks.create_task(self._watch(number))
             for _ in range(size.clients + size.go_watchers):
                 await self._started.acquire()
-            gc.freeze()  # a full collection would pause all clients together
+                gc.freeze()  # a full collection would pause all clients together
             tasks.create_task(self._repeat("new keys", CHURN_RATE, partial(self._churn, kv)))
             await self._run_until_stopped()
+            await counting
             await kv.put(TAG + QUIET_KEY, "end")
 
     def _client(self, number: int) -> kvorum.AsyncClient:
@@ -99,21 +105,28 @@ class Fleet(Workloads):
             deleted = (await kv.delete_range(prefix=prefix)).deleted
         require(deleted == count, f"{deleted} of {count} keys were deleted under {prefix}")
 
-    async def _watch(self, number: int, revision: int) -> None:
+    async def _count(self, kv: kvorum.AsyncClient, _: int) -> None:
+        await kv.increment(TAG + QUIET_KEY)
+        self._quiet_revision = (await kv.get(TAG + QUIET_KEY)).mod_revision
+
+    async def _watch(self, number: int) -> None:
         """Verify that a quiet Go client keeps its connections and its watch."""
         async with contextlib.AsyncExitStack() as stack:
             async with self._starting:
-                watcher = await stack.enter_async_context(self._etcdctl(number, revision))
-                await _expect_put(watcher, b"start")
+                watcher = await stack.enter_async_context(
+                    self._etcdctl(number, self._quiet_revision)
+                )
+                count = int(await _next_value(watcher))
             self._started.release()
             sockets: set[str] = set()
             begin = time.monotonic_ns()
-            async for _ in self._rounds(0.2):
+            while (value := await _next_value(watcher)) != b"end":
+                count += 1
+                require(int(value) == count, f"a Go watcher received {value!r}, not {count}")
                 earlier, sockets, now = sockets, _sockets_of(watcher.pid), time.monotonic_ns()
                 if earlier - sockets:
                     self._recorder.add(Note("error", "Go watcher", begin, now, "connection closed"))
                 begin = now
-            await _expect_put(watcher, b"end")
 
     @contextlib.asynccontextmanager
     async def _etcdctl(
@@ -137,11 +150,12 @@ class Fleet(Workloads):
             await process.communicate()
 
 
-async def _expect_put(watcher: asyncio.subprocess.Process, value: bytes) -> None:
+async def _next_value(watcher: asyncio.subprocess.Process) -> bytes:
     assert watcher.stdout is not None
     async with asyncio.timeout(2 * WAIT_TIMEOUT_SECONDS):
         lines = [(await watcher.stdout.readline()).strip() for _ in range(3)]
-    require(lines == [b"PUT", QUIET_KEY, value], f"a Go watcher printed {lines}, not {value!r}")
+    require(lines[:2] == [b"PUT", QUIET_KEY], f"a Go watcher printed {lines}")
+    return lines[2]
 
 
 def _sockets_of(pid: int) -> set[str]:
