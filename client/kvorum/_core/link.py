@@ -29,6 +29,10 @@ connection and opens a new one.
 
 This is needed because a connection can break without reporting an error, for example after a fork.
 """
+DEAD_STREAM_SECONDS_MAX = 24.0
+"""That time doubles up to this limit while new connections are silent too. A slow write could
+otherwise never complete.
+"""
 AVOID_SUSPECT_SECONDS = 1.0
 """The seconds for which the client prefers other nodes after a node has stopped responding."""
 
@@ -62,6 +66,7 @@ class Link:
         "avoided_until",
         "changed_at",
         "congested",
+        "dead_seconds",
         "failures",
         "health",
         "in_flight",
@@ -82,6 +87,7 @@ class Link:
         self.retry_at = 0.0
         self.failures = 0
         self.received_at = 0.0
+        self.dead_seconds = DEAD_STREAM_SECONDS
         self.round_trip = 0.0
         """An estimate of the network round trip: the shortest response time on this connection, in
         seconds. The client waits this much longer before it considers the node unresponsive.
@@ -108,6 +114,8 @@ class Link:
         prefers other nodes for a while.
         """
         assert self.state is LinkState.READY, f"{self!r} is not ready"
+        if self.received_at - self.changed_at > DEAD_STREAM_SECONDS_MAX:
+            self.dead_seconds = DEAD_STREAM_SECONDS
         self.suspect = True
         self.avoided_until = now + AVOID_SUSPECT_SECONDS
         self.health.eject(now)
@@ -123,7 +131,7 @@ class Link:
         """
         return (
             self.suspect
-            and now - self.received_at > DEAD_STREAM_SECONDS
+            and now - self.received_at > self.dead_seconds
             and all(call.repeatable or call.promise.done() for call in self.in_flight.values())
         )
 
@@ -165,6 +173,8 @@ class Link:
         """
         assert self.state in (LinkState.OPENING, LinkState.READY), f"{self!r} had no stream"
         self.retry_at = now + max(backoff(self.failures, jitter), self.overload_delay(now) * jitter)
+        if self.suspect:
+            self.dead_seconds = min(2 * self.dead_seconds, DEAD_STREAM_SECONDS_MAX)
         self.state = LinkState.IDLE
         self.changed_at = now
         self.failures += 1

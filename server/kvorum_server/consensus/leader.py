@@ -641,11 +641,11 @@ class Leader:
         """
         log = self.core.log
         idle = log.durable == log.last_index
-        if idle or log.durable != self._durable or self.core.disk_full or not self.followers:
+        has_alternative = bool(self.followers) and not self.core.peers_are_slow
+        if idle or log.durable != self._durable or self.core.disk_full or not has_alternative:
             self._durable, self._durable_at = log.durable, self.core.ticks
         waited = self.core.ticks - self._durable_at
-        is_stalled = waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
-        return is_stalled and not self.core.peers_are_slow
+        return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
 
     def _hand_over(self, progress: Progress) -> None:
         """Send TimeoutNow to the transfer's target, once it has all entries and this leader has

@@ -46,9 +46,7 @@ class LogWriter:
         self._was_busy = self._has_claimed = False
         self._busy_at = 0.0
         self._probe_at: float | None = None
-        self._running_ticks = 0
-        self._last_ticks = (0, 0)
-        """The durations of the last two syncs."""
+        self._running_ticks = self._last_ticks = 0
         self._between_syncs: list[Callable[[], None]] = []
         self.durable = 0
         """The number of the newest durable write."""
@@ -96,11 +94,11 @@ class LogWriter:
 
     @property
     def sync_ticks(self) -> int:
-        """The current duration of syncs. A single slow one counts only while it runs.
+        """The duration of the last sync, or of the running one if that is longer.
 
         Unlike seconds, ticks exclude the time for which the event loop was busy or paused.
         """
-        return max(self._running_ticks, min(self._last_ticks[0], self._last_ticks[1]))
+        return max(self._running_ticks, self._last_ticks)
 
     @property
     def is_quiet(self) -> bool:
@@ -136,8 +134,9 @@ class LogWriter:
 
     def _synced(self, newest: int | None) -> None:
         self._is_syncing = False
-        self._last_ticks = (self._last_ticks[1], self._running_ticks)
-        self._running_ticks, self._probe_at = 0, None
+        # Measure again immediately after an outlier, so that it does not count for long.
+        self._probe_at = 0.0 if self._running_ticks > 2 * self._last_ticks + 2 else None
+        self._last_ticks, self._running_ticks = self._running_ticks, 0
         self.has_reserve = self._wal.reserve_ok
         if newest is not None:
             self.durable = newest

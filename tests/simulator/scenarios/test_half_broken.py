@@ -36,6 +36,24 @@ def test_hung_disk_of_idle_node_is_reported_until_it_recovers(leads):
         assert not leader_of(setup).manager.fitness.cannot_vote(node.identity)
 
 
+def test_leader_stays_if_all_syncs_take_four_seconds():
+    with quiet_cluster(nodes=3, config=Config()) as setup:
+
+        async def program(process):
+            async with process.client(timeout=40) as kv:
+                await kv.put("key", "fast")
+                await asyncio.sleep(2)
+                consensus = leader_of(setup).manager.replicas[1].consensus
+                term = consensus.term
+                for node in setup.cluster.nodes:
+                    node.sync_delay = 4 * SECOND
+                await asyncio.sleep(3.6)  # the write queues behind the first slow probe
+                await kv.put("key", "slow")
+                assert consensus.term == term
+
+        setup.enter(program).start()
+
+
 def test_failover_succeeds_if_all_syncs_outlast_the_election_timeout():
     with quiet_cluster(nodes=3, config=Config()) as setup:
 
