@@ -155,10 +155,13 @@ async def _kill_leader(
         )
         crowds.append(stack.enter_context(crowd))
         stack.callback(crowd.kill)
+    first_term = await term()
     await run("connect")
     if not any(users):
         values["one handshake per client, seconds"], _ = await run("handshake")
     term_before = await term()
+    # After such an election, the clients keep a connection that survives the fault.
+    values["elections before the fault (must be 0)"] = term_before - first_term
     (await cluster.leader()).kill()
     seconds, failures = await run("put")
     values |= {"all served, seconds": seconds, "failed puts": failures}
