@@ -18,7 +18,7 @@ import kvorum
 from tests.kit import programs
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.guarded import PASSWORD
-from tests.simulator.checks.checkers import require
+from tests.simulator.checks.checkers import Violation, require
 from tests.soak.apis import TAG
 from tests.soak.evidence import Note, Recorder
 from tests.soak.load import DATA
@@ -118,15 +118,23 @@ class Fleet(Workloads):
                 )
                 count = int(await _next_value(watcher))
             self._started.release()
-            sockets: set[str] = set()
-            begin = time.monotonic_ns()
-            while (value := await _next_value(watcher)) != b"end":
-                count += 1
-                require(int(value) == count, f"a Go watcher received {value!r}, not {count}")
-                earlier, sockets, now = sockets, _sockets_of(watcher.pid), time.monotonic_ns()
-                if earlier - sockets:
-                    self._recorder.add(Note("error", "Go watcher", begin, now, "connection closed"))
-                begin = now
+            try:
+                await self._follow(watcher, count)
+            except Violation as violation:
+                # An aborted run would lose the history records of the operations in flight.
+                now = time.monotonic_ns()
+                self._recorder.add(Note("violation", "Go watcher", now, now, str(violation)))
+
+    async def _follow(self, watcher: asyncio.subprocess.Process, count: int) -> None:
+        sockets: set[str] = set()
+        begin = time.monotonic_ns()
+        while (value := await _next_value(watcher)) != b"end":
+            count += 1
+            require(int(value) == count, f"a Go watcher received {value!r}, not {count}")
+            earlier, sockets, now = sockets, _sockets_of(watcher.pid), time.monotonic_ns()
+            if earlier - sockets:
+                self._recorder.add(Note("error", "Go watcher", begin, now, "connection closed"))
+            begin = now
 
     @contextlib.asynccontextmanager
     async def _etcdctl(
