@@ -14,6 +14,7 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_server.events import Event, StateCheckRequested, TransferRequested
 from kvorum_server.multigroup.cluster_view import ClusterView
+from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.status import Status
 
@@ -25,10 +26,12 @@ class ClusterCalls:
         self,
         *,
         directory: ClusterView,
+        fitness: Fitness,
         status: Callable[[StatusRequest], StatusResponse],
         post: Callable[[Event], None],
     ) -> None:
         self._directory = directory
+        self._fitness = fitness
         self._status = status
         self._post = post
 
@@ -59,6 +62,11 @@ class ClusterCalls:
         target = members.get(message.target)
         if message.target and target is None:
             await context.abort(Status.NOT_FOUND, f"no member is named {message.target!r}")
+        if target is not None and self._fitness.is_too_slow(target):
+            await context.abort(
+                Status.FAILED_PRECONDITION,
+                f"the disk of {message.target} is slow or hangs; choose another node",
+            )
         self._post(TransferRequested(message.group, target))
         leader = directory.name_of(directory.leader_of(message.group))
         return TransferResponse(leader=leader).SerializeToString()

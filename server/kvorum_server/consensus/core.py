@@ -73,7 +73,10 @@ class ConsensusCore:
     """The duration of this node's syncs if its disk is slow, otherwise 0; set by the node."""
 
     peers_are_slow: bool
-    """Whether this node's disk and those of all other nodes are slow; set by the node."""
+    """Whether this node's disk is slow, and no quorum is clearly faster; set by the node."""
+
+    quorum_ticks: int
+    """The duration of a slow sync that every reachable quorum needs, or 0; set by the node."""
 
     watched: bool
     """Whether clients watch this replica; set by the node. The leader sends a watched follower new
@@ -136,7 +139,7 @@ class ConsensusCore:
         self.follower_reads = FollowerReads(boot)
         self.freshness = Freshness()
         self.disk_full = self.peers_are_slow = False
-        self.slow_ticks = 0
+        self.slow_ticks = self.quorum_ticks = 0
         self.watched = False
         self.rebuilding = rebuilding
         self.now_ms = 0
@@ -200,12 +203,12 @@ class ConsensusCore:
 
     @property
     def election_delay(self) -> int:
-        """The ticks that a slow disk adds to the election timeout.
+        """The ticks that slow disks add to the election timeout.
 
-        A faster voter then campaigns first. If all disks are slow, the votes have time to become
-        durable, each behind a sync that is already running.
+        A faster voter then campaigns first. The required votes have time to become durable, each
+        behind a sync that is already running.
         """
-        return 4 * self.slow_ticks
+        return max(4 * self.slow_ticks, 3 * self.quorum_ticks if self.leader is None else 0)
 
     def advance_to(self, ticks: int) -> None:
         """Set this replica's count of elapsed timer ticks to `ticks`, without running any timers.

@@ -137,7 +137,8 @@ class MaintenanceService:
         if replica is None or not replica.is_leader:
             raise EtcdError(NOT_LEADER)
         configuration = replica.consensus.status().configuration
-        if request.targetID not in map(configuration.identity_of, configuration.voters):
+        is_voter = request.targetID in map(configuration.identity_of, configuration.voters)
+        if not is_voter or manager.fitness.is_too_slow(request.targetID):
             raise EtcdError(BAD_TRANSFEREE)
         if request.targetID != manager.identity:
             self._node.post(TransferRequested(group, request.targetID))

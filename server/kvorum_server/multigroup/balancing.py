@@ -71,7 +71,7 @@ class Balancing:
         leader as `replica`.
         """
         roster = catalog.roster
-        connected = set(reachable(replica, self._peers).values())
+        connected = set(reachable(replica, self._fitness.working_peers).values())
         self._absent_since = {
             member: self._absent_since.get(member, self._ticks)
             for member in roster.members

@@ -10,11 +10,19 @@ from typing import Final
 
 from kvorum_proto.levels import FITNESS_LEVEL
 from kvorum_server.config import Config
-from kvorum_server.consensus.quorum import can_serve
+from kvorum_server.consensus.quorum import can_elect, can_serve
 from kvorum_server.multigroup.leadership import hand_over, reachable
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
-from kvorum_server.types import CATALOG_GROUP, Envelope, FitnessReport, GroupId, NodeId
+from kvorum_server.types import (
+    CATALOG_GROUP,
+    Configuration,
+    Envelope,
+    FitnessReport,
+    GroupId,
+    NodeId,
+    ReplicaId,
+)
 
 FASTER: Final = 4
 """The factor by which a disk must be faster to take over from a slow one."""
@@ -22,10 +30,19 @@ FASTER: Final = 4
 HUNG_MS: Final = 5000
 """The duration of a sync from which a slow disk counts as hung."""
 
+CONNECT_TIMEOUTS: Final = 5
+"""The election timeouts for which a peer's new link is no reason to hand over, because a node that
+starts does not connect to all peers at the same time.
+"""
+
 
 def rank(report: FitnessReport) -> tuple[bool, bool, int]:
     """Return a key by which a better leader sorts first."""
     return report.lacks_accounts, report.is_slow, -report.links
+
+
+def _is_hung(report: FitnessReport | None) -> bool:
+    return report is not None and report.is_slow and report.sync_ms >= HUNG_MS
 
 
 class Fitness:
@@ -40,10 +57,15 @@ class Fitness:
         self._expires_at: dict[NodeId, int] = {}
         """In ticks, which do not advance while this node is paused."""
         self._ticks = self._send_at = self._fast_at = 0
+        self._links_count_at: dict[NodeId, int] = {}
+        self._had_slow_disk = False
         self._outranked_since: dict[GroupId, int] = {}
 
     def receive(self, peer: NodeId, report: FitnessReport, ticks: int) -> None:
         """Record a report that has arrived at the tick `ticks`."""
+        before = self._reports.get(peer)
+        if before is None or report.links > before.links:
+            self._links_count_at[peer] = ticks + CONNECT_TIMEOUTS * self._config.election_ticks_max
         self._reports[peer] = report
         self._expires_at[peer] = ticks + report.valid_ms // self._config.tick_ms
 
@@ -52,11 +74,14 @@ class Fitness:
         self._ticks = ticks
         for peer, expires_at in list(self._expires_at.items()):
             if expires_at < ticks or peer not in self._peers:
-                del self._reports[peer], self._expires_at[peer]
+                self._reports.pop(peer, None)
+            # A closed link counts until it expires, so that all nodes lose a dead peer together.
+            if expires_at < ticks:
+                del self._expires_at[peer], self._links_count_at[peer]
         before, is_slow = self.own, sync_ticks >= self._config.slow_sync_ticks
         if not is_slow:
             self._fast_at = ticks
-        sync_ms, links = sync_ticks * self._config.tick_ms, len(self._reports)
+        sync_ms, links = sync_ticks * self._config.tick_ms, len(self._expires_at)
         self.own = FitnessReport(sync_ms, is_slow, lacks_accounts, links, before.valid_ms)
         if rank(self.own) != rank(before):
             self._send_at = 0
@@ -68,20 +93,67 @@ class Fitness:
             for peer in sorted(self._peers):
                 outbox.send(peer, Envelope(CATALOG_GROUP, 0, 0, self.own))
 
-    @property
-    def stays_slow(self) -> bool:
-        """Whether this node's disk has been slow for an election timeout."""
-        return self._ticks - self._fast_at >= self._config.election_ticks_max
+    def update_replicas(self, replicas: Mapping[GroupId, Replica]) -> None:
+        """Set the attributes of `replicas` that describe slow disks."""
+        own, tick_ms, had_slow_disk = self.own, self._config.tick_ms, self._had_slow_disk
+        self._had_slow_disk = own.is_slow or any(one.is_slow for one in self._reports.values())
+        if not (self._had_slow_disk or had_slow_disk):
+            return
+        stays_slow = self._ticks - self._fast_at >= self._config.election_ticks_max
+        for replica in replicas.values():
+            consensus = replica.consensus
+            consensus.slow_ticks = own.sync_ms // tick_ms if own.is_slow else 0
+            consensus.peers_are_slow = own.is_slow and self._peers_are_slow(replica)
+            consensus.quorum_ticks = 0 if replica.is_leader else self._quorum_ms(replica) // tick_ms
+            replica.is_outpaced = stays_slow and not consensus.peers_are_slow
+
+    def _peers_are_slow(self, replica: Replica) -> bool:
+        """Return whether other slow voters rule out a quorum that is clearly faster."""
+        configuration = replica.consensus.configuration
+        others = configuration.all_voters() - {replica.replica}
+        slow = {
+            voter
+            for voter, sync_ms in self._slow_ms(configuration).items()
+            if voter in others and FASTER * sync_ms > self.own.sync_ms
+        }
+        return bool(slow) and not can_serve(configuration, others - slow)
+
+    def _quorum_ms(self, replica: Replica) -> int:
+        """Return the slowest sync of a peer in the fastest quorum that can elect `replica`."""
+        configuration, voters, slowest = replica.consensus.configuration, {replica.replica}, 0
+        for voter, sync_ms in sorted(self._slow_ms(configuration).items(), key=lambda one: one[1]):
+            if not can_elect(configuration, voters):
+                voters.add(voter)
+                slowest = sync_ms
+        return slowest if can_elect(configuration, voters) else 0
+
+    def _slow_ms(self, configuration: Configuration) -> dict[ReplicaId, int]:
+        """Return the sync duration of each other member that reports one, or 0 if it is fast."""
+        durations = {}
+        for member in configuration.members:
+            report = self._reports.get(member.identity)
+            if report is not None:
+                durations[member.replica] = report.sync_ms if report.is_slow else 0
+        return durations
 
     @property
     def is_hung(self) -> bool:
         """Whether this node's disk is too slow to be of any use."""
-        return self.own.is_slow and self.own.sync_ms >= HUNG_MS
+        return _is_hung(self.own)
 
     @property
-    def peers_are_slow(self) -> bool:
-        """Whether there are reports from peers, and all of them have a slow disk."""
-        return bool(self._reports) and all(one.is_slow for one in self._reports.values())
+    def working_peers(self) -> set[NodeId]:
+        """The connected peers, except those with a hung disk."""
+        return {peer for peer in self._peers if not _is_hung(self._reports.get(peer))}
+
+    @property
+    def fit_peers(self) -> set[NodeId]:
+        """The connected peers that pass :meth:`may_lead`."""
+        return {peer for peer in self._peers if self.may_lead(peer)}
+
+    def is_too_slow(self, peer: NodeId) -> bool:
+        """Return whether a transfer to `peer` would only interrupt writes."""
+        return self.cannot_vote(peer) and not self.cannot_vote(None)
 
     def cannot_vote(self, peer: NodeId | None) -> bool:
         """Return whether `peer`, or this node for None, cannot store a vote within an election."""
@@ -98,10 +170,7 @@ class Fitness:
         Return the replicas that have started a transfer.
         """
         earlier, self._outranked_since = self._outranked_since, {}
-        own = rank(self.own)
-        better = {
-            peer for peer, one in self._reports.items() if rank(one) < own and not one.is_slow
-        }
+        better = {peer for peer in self._reports if self._is_better(peer)}
         if not better:
             return []
         leaders = [replica for replica in replicas.values() if replica.is_leader]
@@ -124,6 +193,14 @@ class Fitness:
                     replica.transition("unfit to lead", {"reason": self._reason()})
                 )
         return started
+
+    def _is_better(self, peer: NodeId) -> bool:
+        report = self._reports[peer]
+        if report.is_slow or rank(report) >= rank(self.own):
+            return False
+        return (
+            self.own.is_slow or self.own.lacks_accounts or self._ticks >= self._links_count_at[peer]
+        )
 
     def _successors(self, replica: Replica, better: set[NodeId]) -> list[NodeId]:
         """Return the best voters among `better`, if they can be elected without a slow disk."""

@@ -46,6 +46,7 @@ from kvorum_server.types import (
     HeartbeatRequest,
     Member,
     NodeId,
+    ReplicaId,
     ReplicaRemoved,
     SnapshotChunk,
 )
@@ -102,6 +103,7 @@ class MembershipManager:
         self._replicas = replicas
         self._directory = directory
         self._peers = peers
+        self._fitness = fitness
         self._balancing = Balancing(config=config, peers=peers, fitness=fitness)
         self.address = ""
         """The address to store for this node in the cluster's member list. If it is empty, the
@@ -200,7 +202,7 @@ class MembershipManager:
         self._settled.discard(replica.group)
         if catalog is None:
             # Without a catalog, this node cannot know the placement, so another should lead.
-            hand_over(replica, self._peers, None)
+            hand_over(replica, self._fitness.working_peers, None)
             return
         placement = catalog.placement(replica.group)
         configuration = replica.consensus.configuration
@@ -210,7 +212,7 @@ class MembershipManager:
             replica.waiting_for = ""
             return
         is_moving = catalog.roster.is_spread and replica.group != CATALOG_GROUP
-        able = replica.consensus.with_state().intersection(reachable(replica, self._peers))
+        able = replica.consensus.with_state().intersection(self._alive(replica))
         step = next_step(
             configuration,
             placement,
@@ -468,23 +470,30 @@ class MembershipManager:
                 )
         return None
 
+    def _alive(self, leader: Replica) -> dict[ReplicaId, NodeId]:
+        return reachable(leader, self._fitness.working_peers)
+
+    def _fault_of(self, identity: NodeId | None) -> str:
+        is_hung = identity in self._peers and identity not in self._fitness.working_peers
+        return "has a hung disk" if is_hung else "is not connected"
+
     def is_reachable(self, identity: NodeId) -> bool:
-        """Return whether the node `identity` responds. Call this on the catalog's leader."""
-        return identity in reachable(self._replicas.by_group[CATALOG_GROUP], self._peers).values()
+        """Return whether the node `identity` works. Call this on the catalog's leader."""
+        return identity in self._alive(self._replicas.by_group[CATALOG_GROUP]).values()
 
     def removal_obstacle(self, identity: NodeId) -> str | None:
         """Return an error message if removing the node `identity` would leave a Raft group without
         a quorum or move a replica to an unreachable node. Call this on the leader of the catalog.
         """
-        alive = reachable(self._replicas.by_group[CATALOG_GROUP], self._peers).values()
+        alive = self._alive(self._replicas.by_group[CATALOG_GROUP]).values()
         catalog = self._directory.catalog
         is_spread = catalog is not None and catalog.roster.is_spread
         if catalog is not None:
             successor = catalog.roster.successor(identity, self._directory.level)
             if successor is not None and successor.identity not in alive:
                 return (
-                    f"its replica would move to {successor.name}, which is not connected; start "
-                    f"or remove {successor.name} first"
+                    f"its replica would move to {successor.name}, which "
+                    f"{self._fault_of(successor.identity)}; start or remove {successor.name} first"
                 )
         # With several partitions, check only the catalog. The node's partition replicas are moved
         # to other nodes before the node is removed.
@@ -503,12 +512,12 @@ class MembershipManager:
             }
             able = connected & replica.consensus.with_state()
             if not remaining or not keeps_serving(configuration, without, able):
-                missing = [
-                    f"{self._directory.name_of(configuration.identity_of(voter))} "
-                    f"{'has no state yet' if voter in connected else 'is not connected'}"
-                    for voter in remaining
-                    if voter not in able
-                ]
+                missing = []
+                for voter in remaining:
+                    if voter not in able:
+                        node = configuration.identity_of(voter)
+                        fault = "has no state yet" if voter in connected else self._fault_of(node)
+                        missing.append(f"{self._directory.name_of(node)} {fault}")
                 return (
                     f"group {group} would have no quorum: "
                     f"{' and '.join(missing) or 'it is the only voter'}"

@@ -608,7 +608,8 @@ class ReplicaManager:
             if replica.is_leader:
                 self._group_requests.run_deferred_requests(replica, outbox)
             if self.disk_full:
-                leave_full_disk(self._activate(replica), self.peers)
+                leave_full_disk(self._activate(replica), self.fitness.fit_peers)
+                leave_full_disk(replica, self.fitness.working_peers)
         if self.cleanup.advance():
             self._skipper.stay_awake()
         is_paused = self.cleanup.pace_deletes(min(free_bytes, reserve))
@@ -627,21 +628,15 @@ class ReplicaManager:
 
     def _update_fitness(self, sync_ticks: int, outbox: Outbox) -> None:
         fitness = self.fitness
-        was_slow = fitness.own.is_slow
         fitness.update(self._replicas.ticks, sync_ticks, self.access.is_becoming_stale)
         fitness.send(self._now, self._level, outbox)
-        is_slow = fitness.own.is_slow
-        if is_slow or was_slow:
-            peers_are_slow = is_slow and fitness.peers_are_slow
-            for replica in self.replicas.values():
-                replica.consensus.slow_ticks = sync_ticks if is_slow else 0
-                replica.consensus.peers_are_slow = peers_are_slow
-                replica.is_outpaced = fitness.stays_slow and not peers_are_slow
+        fitness.update_replicas(self.replicas)
 
     def _transfer(self, group: GroupId, target: NodeId | None) -> None:
         replica = self.replicas.get(group)
         if replica is not None:
-            hand_over(self._activate(replica), self.peers, target)
+            peers = [peer for peer in self.peers if not self.fitness.is_too_slow(peer)]
+            hand_over(self._activate(replica), peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
         """Store the current time in the log of each of this node's Raft groups that has leases, by
@@ -665,11 +660,11 @@ class ReplicaManager:
 
     def _hand_over(self) -> None:
         """Transfer all leaderships, or step down, because the node is about to stop."""
-        fit = [peer for peer in self.peers if self.fitness.may_lead(peer)]
+        fit, working = self.fitness.fit_peers, self.fitness.working_peers
         for replica in self._activate_all():
             if hand_over(replica, fit, None):
                 continue
-            if replica.is_leader and not hand_over(replica, self.peers, None):
+            if replica.is_leader and not hand_over(replica, working, None):
                 replica.consensus.step_down()
 
     def _transfer_rows(self, replica: Replica, outbox: Outbox) -> None:

@@ -294,6 +294,7 @@ class Node:
         core, manager = self.core, self.core.manager
         cluster = ClusterCalls(
             directory=manager.directory,
+            fitness=manager.fitness,
             status=lambda request: node_status(self, request),
             post=core.post,
         )

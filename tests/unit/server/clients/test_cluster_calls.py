@@ -12,6 +12,7 @@ from kvorum_proto.cluster_pb2 import (
 from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.events import Event, StateCheckRequested, TransferRequested
 from kvorum_server.transport.status import Status
+from kvorum_server.types import FitnessReport
 from tests.unit.client.client_calls_setup import Aborted, Context, checked
 from tests.unit.server.multigroup.manager_setup import GROUP, trio
 
@@ -29,7 +30,9 @@ class Node:
     def __init__(self) -> None:
         cluster = trio()
         self.events: list[Event] = []
+        self.fitness = cluster.machines[0].manager.fitness
         self.calls = ClusterCalls(
+            fitness=self.fitness,
             directory=cluster.machines[0].manager.directory,
             status=lambda _: STATUS,
             post=self.events.append,
@@ -45,6 +48,16 @@ async def test_status_transfer_and_comparison() -> None:
     compared = CompareResponse.FromString(await node.calls.compare(b"", context))
     assert list(compared.groups) == [1], "only groups that this node leads"
     assert node.events == [TransferRequested(GROUP, 22), StateCheckRequested()]
+
+
+async def test_transfer_to_slow_disk_is_rejected() -> None:
+    node = Node()
+    node.fitness.receive(22, FitnessReport(6000, True, False, 2, 2500), 0)
+    request = TransferRequest(group=GROUP, target="n2").SerializeToString()
+    with pytest.raises(Aborted) as aborted:
+        await node.calls.transfer(request, checked(Context()))
+    assert aborted.value.code is Status.FAILED_PRECONDITION
+    assert not node.events
 
 
 @pytest.mark.parametrize(

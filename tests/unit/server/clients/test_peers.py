@@ -35,6 +35,7 @@ from kvorum_server.events import (
 )
 from kvorum_server.http.server import HttpServer
 from kvorum_server.multigroup.cluster_view import ClusterView
+from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.node.routes import Server, shared_handlers, tls_policy_of
 from kvorum_server.peers.codec import decode_frame
 from kvorum_server.peers.handshake import LocalNode
@@ -136,7 +137,10 @@ class Node:
                 RequestStreams(clients, lambda: False), WatchStreams(clients), self.failures.append
             ),
             ClusterCalls(
-                directory=ClusterView({}), status=lambda _: StatusResponse(), post=self._post
+                directory=ClusterView({}),
+                fitness=Fitness(config, ()),
+                status=lambda _: StatusResponse(),
+                post=self._post,
             ),
             self.driver,
             BackupService(
