@@ -412,9 +412,9 @@ class FitnessReport(_message.Message):
     sync_ms: int
     is_slow: bool
     lacks_accounts: bool
-    links: int
+    links: _containers.RepeatedScalarFieldContainer[int]
     valid_ms: int
-    def __init__(self, sync_ms: _Optional[int] = ..., is_slow: bool = ..., lacks_accounts: bool = ..., links: _Optional[int] = ..., valid_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, sync_ms: _Optional[int] = ..., is_slow: bool = ..., lacks_accounts: bool = ..., links: _Optional[_Iterable[int]] = ..., valid_ms: _Optional[int] = ...) -> None: ...
 
 class ReadIndexResponse(_message.Message):
     __slots__ = ("term", "boot", "counter", "index")

@@ -595,13 +595,18 @@ class FitnessReport:
     is_slow: Final[bool]
     lacks_accounts: Final[bool]
     """Whether the node will soon reject requests, because its accounts are becoming stale."""
-    links: Final[int]
-    """The number of peers from which the node receives reports."""
+    links: Final[tuple[NodeId, ...]]
+    """The peers from which the node receives reports."""
     valid_ms: Final[int]
     """The time after which the link counts as broken, unless another report arrives."""
 
     def __init__(
-        self, sync_ms: int, is_slow: bool, lacks_accounts: bool, links: int, valid_ms: int
+        self,
+        sync_ms: int,
+        is_slow: bool,
+        lacks_accounts: bool,
+        links: tuple[NodeId, ...],
+        valid_ms: int,
     ) -> None:
         self.sync_ms = sync_ms
         self.is_slow = is_slow

@@ -9,6 +9,7 @@ no quorum, so a replica without a configuration cannot decide anything.
 import enum
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from itertools import combinations
 
 from kvorum_server.types import Configuration, ReplicaId
 
@@ -104,6 +105,31 @@ def spare_voters(configuration: Configuration, replicas: Collection[ReplicaId]) 
         - max(write_quorum(configuration, len(half)), election_quorum(configuration, len(half)))
         for half in halves(configuration)
     )
+
+
+def survives(
+    configuration: Configuration,
+    replicas: Collection[ReplicaId],
+    broken_links: Collection[frozenset[ReplicaId]],
+    failures: int,
+) -> bool:
+    """Return whether a voter still reaches a quorum after any `failures` of `replicas`.
+
+    >>> three = Configuration.initial((11, 22, 33))
+    >>> five = Configuration.initial((11, 22, 33, 44, 55))
+    >>> broken = [frozenset((1, 2))]
+    >>> survives(three, three.voters, broken, 1), survives(five, five.voters, broken, 2)
+    (False, True)
+    """
+    voters = configuration.all_voters().intersection(replicas)
+    reached = {
+        voter: {other for other in voters if frozenset((voter, other)) not in broken_links}
+        for voter in voters
+    }
+    for left in combinations(voters, len(voters) - failures):
+        if not any(can_serve(configuration, reached[one].intersection(left)) for one in left):
+            return False
+    return True
 
 
 def keeps_serving(

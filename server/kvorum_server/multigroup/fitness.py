@@ -6,6 +6,7 @@ rank, and balancing never moves it to a worse one, so it cannot move in circles.
 """
 
 from collections.abc import Collection, Mapping
+from itertools import permutations
 from typing import Final
 
 from kvorum_proto.levels import FITNESS_LEVEL
@@ -38,7 +39,7 @@ starts does not connect to all peers at the same time.
 
 def rank(report: FitnessReport) -> tuple[bool, bool, int]:
     """Return a key by which a better leader sorts first."""
-    return report.lacks_accounts, report.is_slow, -report.links
+    return report.lacks_accounts, report.is_slow, -len(report.links)
 
 
 def _is_hung(report: FitnessReport | None) -> bool:
@@ -52,7 +53,7 @@ class Fitness:
         self._config = config
         self._peers = peers
         self._interval_ms = config.election_ticks_max * config.tick_ms
-        self.own = FitnessReport(0, False, False, 0, self._interval_ms * 5 // 2)
+        self.own = FitnessReport(0, False, False, (), self._interval_ms * 5 // 2)
         self._reports: dict[NodeId, FitnessReport] = {}
         self._expires_at: dict[NodeId, int] = {}
         """In ticks, which do not advance while this node is paused."""
@@ -64,7 +65,7 @@ class Fitness:
     def receive(self, peer: NodeId, report: FitnessReport, ticks: int) -> None:
         """Record a report that has arrived at the tick `ticks`."""
         before = self._reports.get(peer)
-        if before is None or report.links > before.links:
+        if before is None or len(report.links) > len(before.links):
             self._links_count_at[peer] = ticks + CONNECT_TIMEOUTS * self._config.election_ticks_max
         self._reports[peer] = report
         self._expires_at[peer] = ticks + report.valid_ms // self._config.tick_ms
@@ -81,7 +82,7 @@ class Fitness:
         before, is_slow = self.own, sync_ticks >= self._config.slow_sync_ticks
         if not is_slow:
             self._fast_at = ticks
-        sync_ms, links = sync_ticks * self._config.tick_ms, len(self._expires_at)
+        sync_ms, links = sync_ticks * self._config.tick_ms, tuple(self._expires_at)
         self.own = FitnessReport(sync_ms, is_slow, lacks_accounts, links, before.valid_ms)
         if rank(self.own) != rank(before):
             self._send_at = 0
@@ -159,6 +160,19 @@ class Fitness:
         """Return whether `peer`, or this node for None, cannot store a vote within an election."""
         report = self.own if peer is None else self._reports.get(peer)
         return report is not None and report.sync_ms >= min(self._interval_ms, HUNG_MS)
+
+    def broken_links(self, members: Mapping[ReplicaId, NodeId]) -> set[frozenset[ReplicaId]]:
+        """Return the pairs of other `members` that cannot reach each other."""
+        settled = {
+            member: peer
+            for member, peer in members.items()
+            if peer in self._reports and self._ticks >= self._links_count_at[peer]
+        }
+        return {
+            frozenset((one, other))
+            for one, other in permutations(settled, 2)
+            if settled[other] not in self._reports[settled[one]].links
+        }
 
     def may_lead(self, peer: NodeId) -> bool:
         """Return whether `peer` is not known to be a slow or a worse leader than this node."""

@@ -7,7 +7,6 @@ only this node's view, for example of the leader. The CLI queries every node and
 import resource
 import sys
 import time
-from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from kvorum_proto.backup_pb2 import BackupHeader
@@ -20,13 +19,13 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_server.compilation import is_compiled
 from kvorum_server.config import Config
-from kvorum_server.consensus.quorum import election_quorum, spare_voters, write_quorum
+from kvorum_server.consensus.quorum import election_quorum, spare_voters, survives, write_quorum
 from kvorum_server.consensus.ready import Status
+from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import reachable
 from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
-from kvorum_server.types import NodeId
 
 if TYPE_CHECKING:
     from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -43,7 +42,6 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
     bootstrap = manager.bootstrap
     engine = core.engine.stats()
     files, files_max = open_files()
-    usable = {peer for peer in manager.peers if not manager.fitness.cannot_vote(peer)}
     status = StatusResponse(
         cluster_id=bootstrap.cluster_id if bootstrap is not None else b"",
         identity=manager.identity,
@@ -58,7 +56,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
                 if replica.consensus.has_leader_contact
                 else "",
                 node.last_backups.latest(group, manager.directory.catalog, time.time()),
-                usable,
+                manager.fitness,
             )
             for group, replica in sorted(manager.replicas.items())
         ],
@@ -214,9 +212,7 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     return found
 
 
-def group_status(
-    replica: Replica, leader: str, backup_at: float, peers: Collection[NodeId]
-) -> GroupStatus:
+def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitness) -> GroupStatus:
     """Return the status of one replica."""
     status = replica.consensus.status()
     machine = replica.machine.status()
@@ -255,16 +251,24 @@ def group_status(
         oldest_transaction_ms=0 if since is None else max(0, replica.log_time - since),
         log_bytes=status.log_bytes,
         backup_at=backup_at,
-        spare_voters=_spare_voters(replica, status, peers)
+        spare_voters=_spare_voters(replica, status, fitness)
         if status.role.value == "leader"
         else None,
     )
 
 
-def _spare_voters(leader: Replica, status: Status, peers: Collection[NodeId]) -> int:
+def _spare_voters(leader: Replica, status: Status, fitness: Fitness) -> int:
+    peers = {peer for peer in fitness.working_peers if not fitness.cannot_vote(peer)}
+    members = reachable(leader, peers)
+    if fitness.cannot_vote(None):
+        members.pop(leader.replica, None)
     # A replica with a full disk stores no writes, and one that lost its state cannot lead.
-    healthy = leader.consensus.with_state().intersection(reachable(leader, peers))
-    return max(0, spare_voters(status.configuration, healthy - status.full_replicas))
+    healthy = leader.consensus.with_state().intersection(members) - status.full_replicas
+    spare = max(0, spare_voters(status.configuration, healthy))
+    broken = fitness.broken_links(members)
+    while spare and broken and not survives(status.configuration, healthy, broken, spare):
+        spare -= 1
+    return spare
 
 
 def replica_statuses(status: Status) -> list[ReplicaStatus]:

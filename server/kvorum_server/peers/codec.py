@@ -298,6 +298,19 @@ def _decode_snapshot_chunk(proto: peer_pb2.SnapshotChunk) -> SnapshotChunk:
     )
 
 
+def _encode_fitness(message: FitnessReport, proto: peer_pb2.FitnessReport) -> None:
+    proto.sync_ms = message.sync_ms
+    proto.is_slow = message.is_slow
+    proto.lacks_accounts = message.lacks_accounts
+    proto.links.extend(message.links)
+    proto.valid_ms = message.valid_ms
+
+
+def _decode_fitness(proto: peer_pb2.FitnessReport) -> FitnessReport:
+    links = tuple(proto.links)
+    return FitnessReport(proto.sync_ms, proto.is_slow, proto.lacks_accounts, links, proto.valid_ms)
+
+
 def _plain(value_type: type[Any]) -> tuple[Any, Any]:
     """Return (encode, decode) functions that convert between the Python class `value_type` and its
     protobuf message. The class and the protobuf must have the same fields, all of them scalars.
@@ -326,7 +339,7 @@ _CODECS: dict[type[Any], tuple[str, Callable[[Any, Any], None], Callable[[Any], 
     Committed: ("committed", *_plain(Committed)),
     ReadIndexRequest: ("read_index_request", *_plain(ReadIndexRequest)),
     ReadIndexResponse: ("read_index_response", *_plain(ReadIndexResponse)),
-    FitnessReport: ("fitness_report", *_plain(FitnessReport)),
+    FitnessReport: ("fitness_report", _encode_fitness, _decode_fitness),
     TimeoutNow: ("timeout_now", *_plain(TimeoutNow)),
     LeaderStepDown: ("farewell", *_plain(LeaderStepDown)),
     SnapshotChunk: ("snapshot_chunk", _encode_snapshot_chunk, _decode_snapshot_chunk),

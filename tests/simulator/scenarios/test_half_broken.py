@@ -77,4 +77,4 @@ def test_failover_succeeds_if_all_syncs_outlast_the_election_timeout():
 def test_fitness_reports_wait_for_their_feature_level(level, links):
     with quiet_cluster(nodes=3, config=Config(initial_level=level)) as setup:
         run_for(setup, 3)
-        assert [node.manager.fitness.own.links for node in setup.cluster.nodes] == [links] * 3
+        assert [len(node.manager.fitness.own.links) for node in setup.cluster.nodes] == [links] * 3

@@ -7,6 +7,7 @@ import pytest
 from kvorum import InvalidRequest
 from kvorum_server.config import Config
 from kvorum_server.events import TransferRequested
+from kvorum_server.node.status import group_status
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 from tests.simulator.world.scheduler import SECOND
 
@@ -97,6 +98,31 @@ def test_transfer_skips_hung_voter(cause):
         await asyncio.sleep(3)
         assert leads(healthy)
         assert term_of(healthy) == term + 1
+
+    run(script)
+
+
+def spare_voters_of(leader):
+    return group_status(leader.manager.replicas[1], "", 0.0, leader.manager.fitness).spare_voters
+
+
+@pytest.mark.parametrize(("nodes", "spare"), [(3, 0), (5, 2)])
+def test_spare_voters_account_for_broken_link_between_followers(nodes, spare):
+    async def script(kv, cluster, leader, followers):
+        assert spare_voters_of(leader) == nodes // 2
+        cluster.network.split([followers[0].number], [followers[1].number])
+        cluster.links_changed()
+        await asyncio.sleep(4)
+        assert spare_voters_of(leader) == spare
+
+    run(script, nodes=nodes)
+
+
+def test_spare_voters_exclude_idle_leader_with_slow_disk():
+    async def script(kv, cluster, leader, followers):
+        leader.sync_delay = 2 * SECOND
+        await asyncio.sleep(8)
+        assert spare_voters_of(next(filter(leads, cluster.nodes))) == 0
 
     run(script)
 

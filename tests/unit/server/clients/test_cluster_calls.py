@@ -52,7 +52,7 @@ async def test_status_transfer_and_comparison() -> None:
 
 async def test_transfer_to_slow_disk_is_rejected() -> None:
     node = Node()
-    node.fitness.receive(22, FitnessReport(6000, True, False, 2, 2500), 0)
+    node.fitness.receive(22, FitnessReport(6000, True, False, (11, 33), 2500), 0)
     request = TransferRequest(group=GROUP, target="n2").SerializeToString()
     with pytest.raises(Aborted) as aborted:
         await node.calls.transfer(request, checked(Context()))

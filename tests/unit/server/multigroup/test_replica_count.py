@@ -139,7 +139,7 @@ def test_leader_does_not_report_a_voter_with_a_full_disk_as_spare() -> None:
     leader = cluster.leader(1).manager
 
     def spare() -> int | None:
-        return _group(group_status(leader.replicas[1], "", 0.0, leader.peers)).spare_voters
+        return _group(group_status(leader.replicas[1], "", 0.0, leader.fitness)).spare_voters
 
     assert spare() == 1
     cluster.named(min(cluster.holders()[1] - {leader.identity})).free_bytes = 0

@@ -38,7 +38,12 @@ DECLARED = runpy.run_path(str(Path(__file__).parents[4] / "server/kvorum_server/
 
 U32 = st.integers(0, 2**32 - 1)
 U64 = st.integers(0, 2**64 - 1)
-PLAIN = {int: U64, bool: st.booleans(), bytes: st.binary()}
+PLAIN = {
+    int: U64,
+    bool: st.booleans(),
+    bytes: st.binary(),
+    tuple[int, ...]: st.lists(U64).map(tuple),
+}
 
 configurations = st.builds(
     Configuration,
