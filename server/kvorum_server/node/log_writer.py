@@ -83,9 +83,10 @@ class LogWriter:
             self._write()
         elif not self._wal.reserve_ok:
             self._sync(None)
-        elif now - self._busy_at >= self._claim_idle_seconds:
-            self._wal.claim()
-            self._has_claimed = True
+        else:
+            if now - self._busy_at >= self._claim_idle_seconds:
+                self._wal.claim()
+                self._has_claimed = True
             if self._wal.has_unsynced:
                 self._sync(None)
             elif now >= self._probe_at:

@@ -15,7 +15,7 @@ SEGMENT_BYTES = 4096
 class WriterHarness:
     """A log writer on a simulated disk; the test completes its syncs."""
 
-    def __init__(self) -> None:
+    def __init__(self, claim_idle_ms: int = 50) -> None:
         self.disk = SimulatedDisk(Random(1))
         self.wal, recovered = WriteAheadLog.open(
             self.disk, segment_bytes=SEGMENT_BYTES, new_identity=lambda: 7
@@ -27,7 +27,7 @@ class WriterHarness:
         self.last = 0
         self.writer = LogWriter(
             wal=self.wal,
-            claim_idle_ms=50,
+            claim_idle_ms=claim_idle_ms,
             sync=self.syncs.append,
             appended=self.appended.append,
             disk_full=lambda reason, waiting: self.full.append(waiting),
@@ -55,6 +55,16 @@ def test_writes_during_sync_share_next_sync() -> None:
     harness.sync()
     assert harness.appended == [1, 4]
     assert not harness.syncs
+
+
+def test_probe_does_not_wait_for_claim() -> None:
+    harness = WriterHarness(claim_idle_ms=60_000)
+    harness.put()
+    harness.sync()
+    harness.writer.tick(1.0)
+    assert not harness.syncs
+    harness.writer.tick(6.0)
+    assert harness.syncs
 
 
 def test_full_disk_delays_writes_without_loss() -> None:
