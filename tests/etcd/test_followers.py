@@ -163,6 +163,11 @@ async def test_hasleader_survives_a_failover_but_not_the_loss_of_the_quorum(tmp_
             await stream.write(pb.LeaseKeepAliveRequest(ID=1))
             await stream.read()
         next(one for one in cluster.nodes if one not in (node, leader)).kill()
+        while "no leader" not in "".join((await etcd.Status(pb.StatusRequest())).errors):
+            await asyncio.sleep(0.05)
+        # The Go client logs in before it resumes a watch, possibly during an election.
+        login = etcd.Authenticate(pb.AuthenticateRequest(name="ann"), **REQUIRE_LEADER)
+        assert "authentication is not enabled" in (await failure(login))[1]
         for stream in (early, late, renewals):
             assert await failure(stream.read()) == NO_LEADER
         assert not patient.done()

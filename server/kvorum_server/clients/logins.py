@@ -172,7 +172,9 @@ class Logins:
         access = self._access
         if access.is_enforced and not access.is_current:
             # After an absence, this node's log time is old, so its tokens may have expired already.
-            await self._confirm(access.next_tick_at - access.fresh_ms, CLOCK_WAIT_SECONDS)
+            # etcd's Go client gives up its watches if a login fails, so outlast a failover.
+            seconds = 3 * access.fresh_ms / 1000 if is_renewable else CLOCK_WAIT_SECONDS
+            await self._confirm(access.next_tick_at - access.fresh_ms, seconds)
             # Without a quorum, status requests and stale reads still need a token. etcd's clients
             # get none, because many of them never log in again.
             if not access.is_current and (is_renewable or access.has_leader):

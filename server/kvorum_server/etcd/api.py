@@ -146,8 +146,9 @@ class EtcdApi:
         context, leader = Context(exchange, backend, self.keyspace()), self._leader
         if not backend.remote.requires_leader or leader is None or leader.has_leader:
             return context
-        # The clients of a failed leader resume their streams here during the election.
-        if name in self._streams and not leader.is_cut_off:
+        # The clients of a failed leader resume their streams here during the election. The Go
+        # client logs in first, and gives up its watches if that fails.
+        if (name in self._streams or name.endswith("/Authenticate")) and not leader.is_cut_off:
             return context
         raise EtcdError(NO_LEADER)
 
