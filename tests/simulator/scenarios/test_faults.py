@@ -236,9 +236,12 @@ def test_append_on_full_disk_is_retried() -> None:
     scripted.end()
 
 
-def test_a_leader_whose_disk_is_stuck_hands_over() -> None:
+@pytest.mark.parametrize(
+    ("level", "reason"), [(6, "its own writes do not become durable"), (7, "the disk is slow")]
+)
+def test_a_leader_whose_disk_is_stuck_hands_over(level: int, reason: str) -> None:
     """Heartbeats need no disk, so the followers would never start an election."""
-    scripted = ScriptedCluster()
+    scripted = ScriptedCluster(config=replace(STORY_CONFIG, initial_level=level))
     leader = scripted.leader
     leader.stick_disk(60 * SECOND)
     passed = scripted.run_until(
@@ -246,7 +249,7 @@ def test_a_leader_whose_disk_is_stuck_hands_over() -> None:
     )
     longest = scripted.cluster.options.config.election_ticks_max * 15
     assert passed < 5 * longest
-    assert scripted.has_logged("its own writes do not become durable")
+    assert scripted.has_logged(reason)
     scripted.run(500)
     scripted.end()
 
