@@ -107,7 +107,8 @@ class Login:
         """Stop renewing the token, and cancel the logins in flight."""
         self._is_closed = True
         tasks: list[asyncio.Task[str | None]] = list(self._logins_in_flight().values())
-        if isinstance(self._renewal, asyncio.TimerHandle):
+        # uvloop's timers are not instances of `asyncio.TimerHandle`.
+        if self._renewal is not None and not isinstance(self._renewal, asyncio.Task):
             self._renewal.cancel()
         elif self._renewal is not None and self._renewal.get_loop() is asyncio.get_running_loop():
             tasks.append(self._renewal)
