@@ -217,8 +217,10 @@ async def test_silent_and_slow_connections_are_closed(tmp_path: Path) -> None:
         for reader, writer in streams:
             with contextlib.closing(writer), contextlib.suppress(ConnectionError):
                 await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_SECONDS)
-        await without_call.wait_until(lambda: False)
-        assert without_call.is_lost
+        # A complete preface marks a quiet gRPC client, which keeps its connection.
+        response = without_call.call(PUT, api.PutRequest(key=b"k").SerializeToString())
+        await without_call.wait_for_all()
+        assert response.status == OK
 
 
 async def test_cancelled_writes_count_until_they_are_answered(tmp_path: Path) -> None:

@@ -39,8 +39,8 @@ from tests.simulator.world.scheduler import MILLISECOND
 
 COLUMN = 30
 """Characters between the lines of two nodes."""
-BEHIND_MS = range(5, 60, 2)
-"""The delays to try, in milliseconds, between disconnecting a follower and crashing the leader."""
+CUTS = [(at_ms, lag_ms) for at_ms in range(300, 500, 20) for lag_ms in (10, 20, 30, 40)]
+"""When to disconnect a follower, and how much later to crash the leader."""
 PROTOCOLS = ("raft", "paxos")
 
 
@@ -208,18 +208,18 @@ def draw_dead_leader(protocol: str) -> list[str]:
     The diagram shows that Multi-Paxos elects the lagging follower, whereas Raft elects the other
     follower.
     """
-    # Use the shortest lag at which the two protocols elect different followers.
-    for behind_ms in BEHIND_MS:
-        drawn = {each: _dead_leader(each, behind_ms) for each in PROTOCOLS}
+    # The follower must miss a write, and must time out shortly before the other follower.
+    for at_ms, behind_ms in CUTS:
+        drawn = {each: _dead_leader(each, at_ms, behind_ms) for each in PROTOCOLS}
         if "<-no" in drawn["raft"][2] and any("--what follows" in line for line in drawn["paxos"]):
             return drawn[protocol]
     raise AssertionError("no lag lets the lagging follower start the election")
 
 
-def _dead_leader(protocol: str, behind_ms: int) -> list[str]:
+def _dead_leader(protocol: str, at_ms: int, behind_ms: int) -> list[str]:
     recorder = Recorder(protocol, silence=1.0)
     scripted = recorder.scripted
-    scripted.run(300)
+    scripted.run(at_ms)
     leader = scripted.leader
     names = recorder.names(leader)
     behind = next(node for node in scripted.nodes if node is not leader)
