@@ -50,6 +50,7 @@ from kvorum._errors import (
 )
 from kvorum._io.channel import Transport
 from kvorum._io.connector import TLS
+from kvorum._kv.fence import Fence
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import BlockingLease, Lease
 from kvorum._kv.watch import BlockingWatch, Watch
@@ -183,6 +184,7 @@ __all__ = [
     "Event",
     "ExpectedMember",
     "FaultTolerance",
+    "Fence",
     "FencedResource",
     "Field",
     "FutureRevision",

@@ -71,6 +71,13 @@ Method = Callable[Concatenate[Blocking[A], P], T]
 Twin = Callable[[B, LoopThread], W]
 
 
+def _for_loop(argument: object) -> object:
+    # A lock is callable because it is a decorator, but it is not a callback.
+    if callable(argument) and not hasattr(type(argument), "fence"):
+        return in_caller(argument)
+    return argument
+
+
 def _derived(
     method: Callable[..., Any], run: Callable[[Blocking[Any], Callable[[], Any]], Any]
 ) -> Any:
@@ -82,10 +89,8 @@ def _derived(
     """
 
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
-        given = [in_caller(value) if callable(value) else value for value in args]
-        named = {
-            key: in_caller(value) if callable(value) else value for key, value in kwargs.items()
-        }
+        given = [_for_loop(value) for value in args]
+        named = {key: _for_loop(value) for key, value in kwargs.items()}
         return run(self, functools.partial(method, self._original, *given, **named))
 
     return functools.update_wrapper(call, method)

@@ -80,6 +80,8 @@ TXN_QUERY_LEVEL: Final = 6
 
 # Release 0.5
 
+FENCED_COMMANDS_LEVEL: Final = 7
+"""A command can depend on the locks of a transaction in other groups (``Submission.within``)."""
 FITNESS_LEVEL: Final = 7
 """Nodes exchange ``FitnessReport`` messages, and an unfit leader hands over."""
 FORMAT_4_LEVEL: Final = 7

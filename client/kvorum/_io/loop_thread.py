@@ -59,7 +59,7 @@ class LoopCall(Generic[T]):
         """Whether the cleanup after an interrupted client method has finished. The cleanup cancels
         the method's coroutine, or undoes its effect, for example by releasing a lock.
         """
-        self._work = work
+        self._work: Work[T] | None = work
         self._undo = undo
         self._context = contextvars.copy_context()
         self._callbacks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -74,9 +74,9 @@ class LoopCall(Generic[T]):
         """Start the asyncio task that does the work of a blocking client method. Do nothing if the
         task has already started or the method was interrupted.
         """
-        if self._task is None and not self._is_abandoned:
+        if self._work is not None and not self._is_abandoned:
             self._context.run(_current_call.set, self)
-            self._task = self._start(self._work, self._end)
+            self._task, self._work = self._start(self._work, self._end), None
 
     def _start(self, work: Work[Any], ended: Callable[[asyncio.Task[Any]], None]) -> Any:
         async def run() -> Any:
@@ -302,7 +302,10 @@ class LoopThread:
         call = self.call(work, undo)
         try:
             self._wait(call)
-            return call.answer()
+            result = call.answer()
+            # Timers and connections inherit the call's context, and must not keep a lock alive.
+            call._undo = None
+            return result
         except BaseException:
             if not call.has_failed:
                 try:

@@ -7,8 +7,8 @@ a stale read, which takes load off the leaders.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Mapping
-from typing import Literal, SupportsIndex
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from typing import Literal, SupportsIndex, TypeVar
 
 from kvorum._core import scan as _scan
 from kvorum._core.results import (
@@ -19,12 +19,15 @@ from kvorum._core.results import (
     PUT,
     RANGE,
     TXN,
+    Decoder,
     item_of,
     txn_result,
 )
 from kvorum._errors import Conflict, InvalidRequest, LimitExceeded, SeveralPartitions
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.user_warning import start_of, warn_application, warn_if_string
+from kvorum._kv.fence import Fence, Holding, fences_of
+from kvorum._kv.fenced_write import fenced_write
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import grant_all, grant_in
 from kvorum._kv.timeline import Revisions, Timeline, as_point
@@ -65,6 +68,8 @@ from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.levels import TXN_QUERY_LEVEL
 from kvorum_proto.wire.txns import is_read_only
 
+T = TypeVar("T")
+
 _OPEN_RANGE_WARNING = (
     "delete_range(KEY) deletes every key from KEY on; pass prefix= for the keys below it, or "
     "start= if that is intended"
@@ -95,6 +100,7 @@ class KeyValue:
         lease: SupportsIndex | None = None,
         ttl: Duration | None = None,
         previous: bool = False,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> PutResult:
         """Store a value under a key.
@@ -107,6 +113,8 @@ class KeyValue:
             lease: A `Lease` or a lease id. The key is deleted when the lease expires or is revoked.
             ttl: Delete the key after this many seconds. Cannot be combined with `lease`.
             previous: Include the replaced item in the result.
+            holding: A lock, permit, leadership, job or `Fence`, or a list of them. The cluster
+                applies the write only while all are held.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -114,7 +122,8 @@ class KeyValue:
 
         Raises:
             LeaseNotFound: The lease does not exist.
-            LeaseLost: The `Lease` has been lost.
+            LeaseLost: The `Lease`, or a job in `holding`, has been lost.
+            LockLost: A lock in `holding` has been lost. Nothing was written.
 
         Example::
 
@@ -123,7 +132,7 @@ class KeyValue:
             assert result.previous.value == b"red"
         """
         self._caller.dispatcher.pending.check_capacity()
-        batch = CommandBatch()
+        batch, fences = CommandBatch(), fences_of(holding)
         message = batch.submissions.add().put
         message.key = as_key(key)
         message.value = as_bytes(value, "value")
@@ -133,7 +142,7 @@ class KeyValue:
             write_lifetime(message, lease, ttl)
             table = await self._caller.table("put", None)
             await grant_in(table.group_of(message.key), lease)
-        return await self._caller.command_on(message.key, batch, PUT, timeout)
+        return await _write(self._caller, message.key, batch, PUT, fences, timeout)
 
     async def put_many(
         self, items: Mapping[str, Bytes] | Mapping[bytes, Bytes], *, timeout: Duration | None = None
@@ -171,13 +180,19 @@ class KeyValue:
         return KeyDict(zip(values, results, strict=True))
 
     async def delete(
-        self, key: Bytes, *, previous: bool = False, timeout: Duration | None = None
+        self,
+        key: Bytes,
+        *,
+        previous: bool = False,
+        holding: Holding = None,
+        timeout: Duration | None = None,
     ) -> DeleteResult:
         """Delete a key. Deleting an absent key is not an error.
 
         Args:
             key: The key.
             previous: Include the deleted item in the result.
+            holding: Write only while this lock or job is held, as in `put`.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -189,11 +204,11 @@ class KeyValue:
             assert (await kv.delete("color")).deleted
         """
         self._caller.dispatcher.pending.check_capacity()
-        batch = CommandBatch()
+        batch, fences = CommandBatch(), fences_of(holding)
         message = batch.submissions.add().delete
         message.key = as_key(key)
         message.previous = previous
-        return await self._caller.command_on(message.key, batch, DELETE, timeout)
+        return await _write(self._caller, message.key, batch, DELETE, fences, timeout)
 
     async def delete_range(
         self,
@@ -284,6 +299,7 @@ class KeyValue:
         lease: SupportsIndex | None = None,
         ttl: Duration | None = None,
         keep_ttl: bool | None = None,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> PutResult:
         """Store a value only if the key is in the expected state.
@@ -297,6 +313,7 @@ class KeyValue:
             ttl: Delete the key after this many seconds, as in `put`.
             keep_ttl: True keeps the key's current lease or ttl. False removes it, as `put` does. By
                 default it is removed with a warning.
+            holding: Write only while this lock or job is held, as in `put`.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -315,7 +332,7 @@ class KeyValue:
             except Conflict as conflict:
                 assert conflict.current.value == b"2"
         """
-        name = as_key(key)
+        name, fences = as_key(key), fences_of(holding)
         if expected is None or isinstance(expected, Item):
             condition = is_unchanged(name, expected)
         else:
@@ -331,7 +348,7 @@ class KeyValue:
         may_have_lease = expected.lease != 0 if isinstance(expected, Item) else expected is not None
         may_warn = may_have_lease and keep_ttl is None and not has_lifetime
         revision, had_lease = await exchange(
-            self._caller, put, condition, timeout, reports_lease=may_warn
+            self._caller, put, condition, timeout, reports_lease=may_warn, fences=fences
         )
         if had_lease:
             warn_application(
@@ -348,6 +365,7 @@ class KeyValue:
         minimum: int | None = None,
         maximum: int | None = None,
         ttl: Duration | None = None,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> int:
         """Atomically add to the decimal integer stored under a key.
@@ -359,6 +377,7 @@ class KeyValue:
             maximum: The highest allowed result.
             ttl: If this call creates the key, delete it after this many seconds. An existing key
                 keeps its expiry, so the key counts events in a fixed time window.
+            holding: Write only while this lock or job is held, as in `put`.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -375,7 +394,7 @@ class KeyValue:
             assert await kv.increment("visits", by=10) == 11
         """
         self._caller.dispatcher.pending.check_capacity()
-        batch = CommandBatch()
+        batch, fences = CommandBatch(), fences_of(holding)
         command = batch.submissions.add()
         write_increment(command.increment, Increment(key, by, minimum, maximum))
         name = command.increment.key
@@ -389,9 +408,9 @@ class KeyValue:
                     failure=[wire.Operation(increment=command.increment)],
                 )
                 command.txn.CopyFrom(txn)
-                result = await self._caller.command_on(name, batch, TXN, timeout)
+                result = await _write(self._caller, name, batch, TXN, fences, timeout)
                 return by if result.succeeded else result.results[0].increment.value
-        return await self._caller.command_on(name, batch, INCREMENT, timeout)
+        return await _write(self._caller, name, batch, INCREMENT, fences, timeout)
 
     async def txn(
         self,
@@ -399,6 +418,7 @@ class KeyValue:
         when: Iterable[Compare] = (),
         then: Iterable[Operation] = (),
         otherwise: Iterable[Operation] = (),
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> TxnResult:
         """Evaluate conditions and run one of two lists of operations, in one atomic step.
@@ -415,6 +435,7 @@ class KeyValue:
             when: The conditions; see `value`, `version`, `create_revision` and `mod_revision`.
             then: The operations to run if all conditions hold.
             otherwise: The operations to run if any condition fails.
+            holding: Write only while this lock or job is held, as in `put`.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -435,7 +456,7 @@ class KeyValue:
             assert result.results[1] == 1
         """
         txn = Txn(when=tuple(when), then=tuple(then), otherwise=tuple(otherwise))
-        batch = CommandBatch()
+        batch, fences = CommandBatch(), fences_of(holding)
         sent = batch.submissions.add().txn
         sent.SetInParent()
         write_txn(sent, txn)
@@ -445,7 +466,9 @@ class KeyValue:
         route = self._caller.dispatcher.route(group)
         deadline = asyncio.get_running_loop().time() + self._caller.seconds(timeout)
         try:
-            if self._caller.dispatcher.directory.level >= TXN_QUERY_LEVEL and is_read_only(sent):
+            if fences:
+                response = await fenced_write(self._caller, batch, TXN, fences, timeout)
+            elif self._caller.dispatcher.directory.level >= TXN_QUERY_LEVEL and is_read_only(sent):
                 response = await self._caller.query(route, Query(txn=sent), TXN, timeout)
             else:
                 response = await self._caller.command(route, batch, TXN, timeout)
@@ -825,6 +848,19 @@ class KeyValue:
         return Field("mod_revision", key, end)
 
 
+def _write(
+    caller: Caller,
+    key: bytes,
+    batch: CommandBatch,
+    decoder: Decoder[T],
+    fences: tuple[Fence, ...],
+    timeout: Duration | None,
+) -> Awaitable[T]:
+    if fences:
+        return fenced_write(caller, batch, decoder, fences, timeout)
+    return caller.command_on(key, batch, decoder, timeout)
+
+
 async def scan_groups(
     caller: Caller, query: Query, revisions: Revisions, limit: int, timeout: Duration | None
 ) -> AsyncIterator[list[Item]]:
@@ -874,6 +910,7 @@ async def exchange(
     timeout: Duration | None,
     *,
     reports_lease: bool = False,
+    fences: tuple[Fence, ...] = (),
 ) -> tuple[int, bool]:
     """Apply `put` if `condition` holds, or raise `Conflict` with the current item. Return the
     revision and, if `reports_lease`, whether the key had a lease.
@@ -885,7 +922,7 @@ async def exchange(
     if reports_lease:  # nested compares are evaluated before any write
         message.success.add().txn.compares.add(key=key, relation=wire.Compare.NOT_EQUAL, lease=0)
     message.failure.add().range.key = key
-    answer = await caller.command_on(key, batch, TXN, timeout)
+    answer = await _write(caller, key, batch, TXN, fences, timeout)
     if answer.succeeded:
         return answer.revision, reports_lease and answer.results[1].txn.succeeded
     found = answer.results[0].range.items

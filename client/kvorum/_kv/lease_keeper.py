@@ -45,6 +45,7 @@ async def wait_for_key_deletion(
     deadline = loop.time() + seconds
     query = Query()
     query.lease.lease, query.lease.limit = lease, 1
+    pause = DELETION_POLL_SECONDS / 16
     for group in groups:
         while (remaining := deadline - loop.time()) > 0:
             try:
@@ -55,7 +56,8 @@ async def wait_for_key_deletion(
                 return  # The revocation has succeeded, so it must not be reported as failed.
             if info is None or not info.ending:
                 break
-            await asyncio.sleep(min(DELETION_POLL_SECONDS, deadline - loop.time()))
+            await asyncio.sleep(min(pause, deadline - loop.time()))
+            pause = min(2 * pause, DELETION_POLL_SECONDS)
 
 
 class LeaseKeeper:

@@ -17,7 +17,8 @@ from typing import TypeVar
 
 from kvorum._core.results import TXN
 from kvorum._errors import DeadlineExceeded, Unavailable, UnknownOutcome
-from kvorum._kv.lease_keeper import LeaseKeeper
+from kvorum._kv.fence import Fence, own_fence
+from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import RecipeKey
 from kvorum._types import Participant
@@ -75,10 +76,19 @@ class Contender:
         return self.ended.result() if self.ended.done() else self._leases.overdue(self.kept_lease)
 
     async def leave(self) -> None:
-        """Leave the wait queue of a lock or similar object by revoking the lease on this client's
-        queue key. Wait until the cluster confirms the revocation or turns out to be unreachable.
-        """
-        await self._leases.give_up(self.kept_lease)
+        """Revoke the lease, and wait until its key is deleted or the cluster is unreachable."""
+        # A fenced write in another partition may still have the key locked.
+        if groups := await self._leases.give_up(self.kept_lease):
+            caller = self._leases.caller
+            await wait_for_key_deletion(caller, self.kept_lease.lease, groups, caller.seconds(None))
+
+    def fence(self, key: bytes, token: int) -> Fence:
+        """Return the fence of `key`, which was created with this lease at the revision `token`."""
+        return own_fence(self._leases.caller, key, token, self._lose_unless_released)
+
+    def _lose_unless_released(self) -> None:
+        if self.is_held:
+            self.lose()
 
     def abandon(self) -> None:
         """Revoke the lease without waiting."""

@@ -24,7 +24,7 @@ from kvorum._io.tracing import traced
 from kvorum._operations import Field, Put
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import participant
-from kvorum._recipes.lock import Lock
+from kvorum._recipes.lock import Lock, decorate_blocking
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._types import Bytes, Duration, Participant
@@ -175,6 +175,9 @@ class BlockingLeadership(BlockingContext[Leadership]):
     try_acquire = acquiring(Leadership.try_acquire, Leadership.release)
     release = releasing(Leadership.release)
     holder = blocking(Leadership.holder)
+    locked = blocking(Leadership.locked)
+    fence = attribute(Leadership.fence)
+    __call__ = decorate_blocking
     proclaim = blocking(Leadership.proclaim)
 
 

@@ -7,8 +7,15 @@ another client can acquire the lock (see `guard`), and gives every holder a fenc
 """
 
 import asyncio
+import functools
+import inspect
+import sys
+import threading
+import warnings
+from collections.abc import Callable
+from contextvars import ContextVar
 from types import TracebackType
-from typing import Self
+from typing import Any, Self, TypeVar, cast
 
 from kvorum._blocking import (
     BlockingContext,
@@ -19,8 +26,10 @@ from kvorum._blocking import (
     releasing,
 )
 from kvorum._errors import InvalidRequest, Locked, LockLost
-from kvorum._io.loop_thread import current_owner
+from kvorum._io.loop_thread import current_owner, waiting_thread
 from kvorum._io.tracing import traced
+from kvorum._io.user_warning import warn_application
+from kvorum._kv.fence import Fence
 from kvorum._kv.guard import LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.client import Hold, RecipeClient
@@ -28,6 +37,11 @@ from kvorum._recipes.contender import Contender
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
 from kvorum._types import Bytes, Duration, Participant
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_task_holds: ContextVar[tuple[Hold, ...]] = ContextVar("kvorum locks", default=())
+"""The acquisitions of the current task, and those of its parents when they created it."""
 
 
 @traced("lock.", "_client.caller")
@@ -37,7 +51,9 @@ class Lock:
     Created by `AsyncClient.lock`; do not construct it directly. `ReadWriteLock` and `Semaphore`
     also return locks.
 
-    Pass `token` to the protected resource, which should reject a token lower than one it has seen.
+    Pass the lock as `holding` to protect a write to kvorum. Pass `token` to any other resource,
+    which should reject a token lower than one it has seen. A lock is also a function decorator.
+
     If the lock is lost, `lost` is set and the block raises `LockLost` on exit, unless it has raised
     another error.
 
@@ -47,7 +63,7 @@ class Lock:
     Example::
 
         async with kv.lock("nightly", ttl=10, timeout=30) as lock:
-            await kv.put("report", f"written under token {lock.token}")
+            await kv.put("report", "done", holding=lock)
     """
 
     def __init__(
@@ -62,6 +78,10 @@ class Lock:
         owner: Bytes = "",
         reentrant: bool = False,
     ) -> None:
+        self._entered: list[Hold] = []
+        """The unreleased acquisitions, oldest first. Re-entering repeats a record; records differ
+        only if a lost lock was acquired again before its release.
+        """
         self._client = client
         self._queue = queue
         self._name = name
@@ -72,15 +92,45 @@ class Lock:
         self._local_lock = asyncio.Lock()
         self._queued = 0
         """The number of tasks that wait for `_local_lock`."""
-        self._entered: list[Hold] = []
-        """The unreleased acquisitions, oldest first. Re-entering repeats a record; records differ
-        only if a lost lock was acquired again before its release.
-        """
         self._guarded: Hold | None = None
-        """The most recent acquisition of this lock. The `lost` event is set only if the lease of
-        this acquisition is lost, not the lease of an earlier one.
-        """
+        """The most recent acquisition, whose loss sets `lost`."""
+        self._is_reused = False
+        """Whether an acquisition was requested after, or concurrently with, another one."""
         self._reentrant = reentrant
+        self._cancel_on_loss = cancel_on_loss
+
+    def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
+        if not is_exiting() and self.held:
+            warnings.warn(
+                f"{self._name} was garbage collected while held, so it stays held until the client "
+                "is closed; keep the Lock object and release it, or use a 'with' block",
+                stacklevel=2,
+            )
+
+    def __call__(self, function: F) -> F:
+        """Decorate an async function, so that each call holds the lock."""
+        _check_decorated(function, is_async=True)
+
+        @functools.wraps(function)
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            async with self._for_call():
+                return await function(*args, **kwargs)
+
+        return cast("F", call)
+
+    def _for_call(self) -> "Lock":
+        if self._queue.prefix in self._queue.excluded_by:
+            return self
+        # Sharing one object would admit only one reader or permit holder per process.
+        return Lock(
+            self._client,
+            self._queue,
+            self._name,
+            ttl=self._ttl_ms / 1000,
+            timeout=self._timeout,
+            cancel_on_loss=self._cancel_on_loss,
+            owner=self._owner,
+        )
 
     def __repr__(self) -> str:
         return f"<Lock {self._name} {'held' if self.held else 'not held'}>"
@@ -105,6 +155,35 @@ class Lock:
         return self._taken().token
 
     @property
+    def fence(self) -> Fence:
+        """The caller's acquisition, as a `holding` argument for another thread or process.
+
+        Raises:
+            InvalidRequest: The lock has not been acquired.
+            LockLost: The caller no longer holds the lock.
+        """
+        if self._guarded is None:
+            self._taken()
+        thread, inherited = waiting_thread() or threading.current_thread(), _task_holds.get()
+        holds = self._entered[:]
+        if holds and self._is_reused:
+            # A late write must not borrow the hold of the next thread or task.
+            holds = [hold for hold in holds if hold.owner is thread or hold in inherited]
+            if not holds:
+                raise LockLost(
+                    f"{self._name} is held by another thread or task, so nothing was written; to "
+                    "write for that holder, let it pass lock.fence instead of the lock"
+                )
+        if not holds or not holds[-1].contender.is_held:
+            reason = holds[-1].contender.loss() if holds else None
+            raise LockLost(
+                f"{self._name} is no longer held: {reason or 'it was released'}; nothing was "
+                "written"
+            )
+        contender = holds[-1].contender
+        return contender.fence(contender.key, contender.token)
+
+    @property
     def lost(self) -> asyncio.Event:
         """An event that is set when the lock is lost, and cleared when it is acquired again."""
         return self._guard.lost
@@ -126,44 +205,87 @@ class Lock:
         """
         return await self._queue.head(timeout)
 
+    async def locked(self, *, timeout: Duration | None = None) -> bool:
+        """Check whether any client, including this one, holds the lock.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            Whether a new acquisition would wait. For a permit, that means that all are taken.
+
+        Example::
+
+            async with kv.lock("nightly"):
+                assert await kv.lock("nightly").locked()
+        """
+        return await self._queue.is_full(timeout)
+
     # --- Acquiring ---
 
-    async def acquire(self) -> int:
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> int:
         """Wait for the lock and acquire it. If the call fails or is cancelled, the client neither
         holds the lock nor stays in its wait queue.
 
+        Args:
+            blocking: If false, do not wait for other holders.
+            timeout: The seconds to wait, instead of the lock's own `timeout`; -1 waits forever.
+
         Returns:
-            The fencing token.
+            The positive fencing token, or False if `blocking` or `timeout` ended the wait.
 
         Raises:
-            Locked: Other clients held the lock for longer than the lock's `timeout`.
+            Locked: Other clients held the lock for longer than the lock's own `timeout`.
             LockLost: The caller lost the lock earlier and has not released it yet.
             Unavailable: The cluster is unreachable.
 
         Example::
 
             lock = kv.lock("nightly")
-            token = await lock.acquire()
-            try:
-                await kv.put("report", f"written under token {token}")
-            finally:
-                await lock.release()
+            if await lock.acquire(timeout=1):
+                try:
+                    await kv.put("report", "done", holding=lock)
+                finally:
+                    await lock.release()
         """
-        if not self._try_reenter():
-            message = f"{self._name} was held by others"
-            waiting = self._queue.prefix, current_owner()
-            if waiting in self._client.waiting:
-                raise InvalidRequest(
-                    f"this thread is already waiting for {self._name}; it cannot acquire it twice "
-                    "concurrently"
-                )
-            self._client.waiting.add(waiting)
-            try:
-                async with wait_timeout(self._timeout, Locked, message) as begin:
-                    await self._take(begin)
-            finally:
-                self._client.waiting.discard(waiting)
+        if blocking not in (True, False):
+            raise TypeError(f"blocking must be True or False, not {blocking!r}; use timeout=")
+        if not blocking and timeout not in (None, -1):
+            raise InvalidRequest("give either blocking=False or a timeout, not both")
+        if self._try_reenter():
+            return self.token
+        if not blocking:
+            return await self._take(None) and self.token
+        try:
+            await self._wait(
+                self._timeout if timeout is None else None if timeout == -1 else timeout
+            )
+        except Locked:
+            if timeout in (None, -1):
+                raise
+            return False
         return self.token
+
+    async def _wait(self, timeout: Duration | None) -> None:
+        owner = current_owner()
+        waiting = self._queue.prefix, owner
+        if waiting in self._client.waiting:
+            raise InvalidRequest(
+                f"this thread is already waiting for {self._name}; it cannot acquire it twice "
+                "concurrently"
+            )
+        holds = (self._client.holds.get((prefix, owner)) for prefix in self._queue.excluded_by)
+        if timeout != 0 and any(hold is not None and hold.contender.is_held for hold in holds):
+            warn_application(
+                f"this thread or task waits for {self._name}, which it already holds; release it "
+                "first, or use kv.lock(..., reentrant=True)"
+            )
+        self._client.waiting.add(waiting)
+        try:
+            async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as begin:
+                await self._take(begin)
+        finally:
+            self._client.waiting.discard(waiting)
 
     async def try_acquire(self) -> bool:
         """Acquire the lock only if no other client holds it or waits for it.
@@ -201,26 +323,22 @@ class Lock:
         return self._reentrant
 
     def _enter(self, hold: Hold) -> None:
-        """Record that the current task or thread has acquired or re-entered this lock.
-
-        `hold` describes the acquisition; its nesting count is incremented. For a new acquisition,
-        start monitoring whether the lock is lost.
-        """
+        """Record that the caller has acquired or re-entered the lock."""
         hold.depth += 1
         if hold not in self._entered:
-            self._guarded, contender = hold, hold.contender
-            self._guard.reset(contender.loss)
-            contender.ended.add_done_callback(lambda ended: self._lose(contender, ended.result()))
+            self._is_reused |= self._guarded is not None
+            self._guarded, guard, loss = hold, self._guard, hold.contender.loss
+            guard.reset(loss)
+
+            # A reference to `self` would keep a forgotten lock from being collected.
+            def report(ended: "asyncio.Future[str]") -> None:
+                if guard.lost.reason is loss:
+                    guard.lose(ended.result())
+
+            hold.contender.ended.add_done_callback(report)
+            others = (one for one in _task_holds.get() if one.depth and one is not hold)
+            _task_holds.set((*others, hold))
         self._entered.append(hold)
-
-    def _lose(self, contender: Contender, reason: str) -> None:
-        """Report this lock as lost if the lease that just ended belongs to the current acquisition.
-
-        `contender` is the wait queue entry that had the lease. Entries of earlier acquisitions are
-        ignored.
-        """
-        if self._guarded is not None and self._guarded.contender is contender:
-            self._guard.lose(reason)
 
     async def _take(self, begin: Begin | None) -> bool:
         """Acquire the lock, and return whether that succeeded.
@@ -234,6 +352,7 @@ class Lock:
         # Tasks that share this `Lock` object first queue on an in-process lock, so only one of them
         # at a time requests the lock from the cluster.
         if self._local_lock.locked() or self._queued:
+            self._is_reused = True
             if begin is None:
                 return False
             begin()
@@ -325,6 +444,27 @@ class Lock:
             raise failure from error
 
 
+def _check_decorated(function: Callable[..., Any], *, is_async: bool) -> None:
+    name = getattr(function, "__qualname__", repr(function))
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"a lock cannot decorate the generator {name}; use a 'with' block in it")
+    if inspect.iscoroutinefunction(function) != is_async:
+        kind, client = ("a plain", "Client") if is_async else ("an async", "AsyncClient")
+        raise TypeError(f"{name} is {kind} function; decorate it with a lock of kvorum.{client}")
+
+
+def decorate_blocking(self: BlockingContext[Lock], function: F) -> F:
+    """Decorate a plain function, so that each call holds the lock."""
+    _check_decorated(function, is_async=False)
+
+    @functools.wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        with BlockingLock(self._original._for_call(), self._thread):
+            return function(*args, **kwargs)
+
+    return cast("F", call)
+
+
 class BlockingLock(BlockingContext[Lock]):
     """Blocking version of `Lock`, with the same methods and properties.
 
@@ -340,3 +480,6 @@ class BlockingLock(BlockingContext[Lock]):
     try_acquire = acquiring(Lock.try_acquire, Lock.release)
     release = releasing(Lock.release)
     holder = blocking(Lock.holder)
+    locked = blocking(Lock.locked)
+    fence = attribute(Lock.fence)
+    __call__ = decorate_blocking

@@ -353,7 +353,7 @@ class RecipeMethods(KeyValue):
         Example::
 
             async with kv.election("scheduler", ttl=5).campaign("host-1") as leadership:
-                await kv.put("schedule", f"written under token {leadership.token}")
+                await kv.put("schedule", "done", holding=leadership)
         """
         options = partial(
             Leadership, self._recipes, ttl=ttl, timeout=timeout, cancel_on_loss=cancel_on_loss
@@ -415,7 +415,7 @@ class RecipeMethods(KeyValue):
         Example::
 
             async def report(leadership):
-                await kv.put("report", f"written under token {leadership.token}")
+                await kv.put("report", "done", holding=leadership)
                 return "done"
 
             assert await kv.run_as_leader("reporter", report) == "done"

@@ -33,6 +33,7 @@ from kvorum._errors import (
 from kvorum._io.caller import Pending
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_if_string
+from kvorum._kv.fence import Fence
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import (
@@ -173,6 +174,18 @@ class Job:
         return self._require_taken().token
 
     @property
+    def fence(self) -> Fence:
+        """This delivery, as a `holding` argument for another process.
+
+        Raises:
+            LeaseLost: The job has been lost.
+        """
+        taken = self._require_taken()
+        if self.lost.is_set():
+            raise self._guard.failure()
+        return taken.contender.fence(self._queue._keys.held + taken.job, taken.token)
+
+    @property
     def value(self) -> bytes:
         """The value that was passed to `Queue.put`."""
         return self._require_taken().value
@@ -247,7 +260,7 @@ class Queue:
         async with mail.take() as job:
             assert job.value == b"to: ada"
             if job.deliveries > 5:
-                await kv.put(f"failed/{job.id}", job.value)
+                await kv.put(f"failed/{job.id}", job.value, holding=job)
         assert await mail.size() == 2
     """
 
@@ -476,6 +489,7 @@ class BlockingJob(BlockingContext[Job]):
 
     id = attribute(Job.id)
     token = attribute(Job.token)
+    fence = attribute(Job.fence)
     value = attribute(Job.value)
     deliveries = attribute(Job.deliveries)
     remaining = attribute(Job.remaining)

@@ -68,8 +68,8 @@ class ReadWriteLock:
 
         Example::
 
-            async with kv.read_write_lock("prices").write():
-                await kv.put("price/tea", "3")
+            async with kv.read_write_lock("prices").write() as lock:
+                await kv.put("price/tea", "3", holding=lock)
         """
         queue = WaitQueue(self._client, self._writers, [self._writers, self._readers])
         return self._options(queue, f"the write lock {self._name!r}")

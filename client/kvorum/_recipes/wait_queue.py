@@ -91,6 +91,17 @@ class WaitQueue:
         present = [participant(key, value) for mirror in mirrors for key, value in mirror.items()]
         return min(present, key=attrgetter("token"), default=None)
 
+    async def is_full(self, timeout: Duration | None) -> bool:
+        """Return whether a new contender would have to wait."""
+        count = self._client.count
+        counts = [await count(prefix=RecipeKey(one), timeout=timeout) for one in self._behind]
+        return sum(counts) >= self._capacity
+
+    @property
+    def excluded_by(self) -> Sequence[bytes]:
+        """The prefixes under which a single holder makes a new contender wait."""
+        return self._behind if self._capacity == 1 else ()
+
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
         """Return the keys of the clients that are directly ahead of this client in the wait queue
         of a lock or semaphore. The keys are extracted from `pages`, a list of range read results.

@@ -37,9 +37,7 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
-from kvorum_proto.wire.transaction_ids import text_of
-
-NUMBER_BYTES = 16
+from kvorum_proto.wire.transaction_ids import NUMBER_BYTES, text_of
 
 Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 """The responses to one phase of a commit, by Raft group. A group that has not responded has no

@@ -14,9 +14,10 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 
 from kvorum._io.caller import Caller
+from kvorum._io.transaction_ids import new_identity
 from kvorum._operations import INT64_MAX
 from kvorum._transactions.global_read_lock import lock
-from kvorum._transactions.round import new_identity, send_last_message
+from kvorum._transactions.round import send_last_message
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum_proto.command_pb2 import TransactionPart
 

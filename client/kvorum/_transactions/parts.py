@@ -163,6 +163,11 @@ class Parts:
         return not (self.writes or self._reads or self._scans)
 
     @property
+    def has_observed(self) -> bool:
+        """Whether any key or range was read."""
+        return bool(self._reads or self._scans)
+
+    @property
     def has_reads(self) -> bool:
         """Whether any single key was read; scans do not count."""
         return bool(self._reads)

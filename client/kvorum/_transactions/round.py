@@ -11,43 +11,12 @@ from kvorum._core.call import CommandCall, Request, response_lost
 from kvorum._core.results import DECIDED, PREPARED, RECOVERED
 from kvorum._errors import InvalidRequest, KvorumError, Locked, TransactionAborted
 from kvorum._io.caller import Caller, Pending
-from kvorum._transactions.coordinator import NUMBER_BYTES, Answers, MaybePrepared
+from kvorum._transactions.coordinator import Answers, MaybePrepared
 from kvorum_proto.command_pb2 import (
     CommandBatch,
     Submission,
-    TransactionId,
     TransactionOutcome,
 )
-
-LIFETIME_SECONDS_MAX = 30.0
-"""The maximum time from the start of a commit attempt until it expires, even if the transaction has
-a longer timeout. This limits how long the locks of a crashed client can block other clients.
-
-Nodes enforce a separate limit on the same time, the option `transaction_ms_max`.
-"""
-
-
-async def new_identity(
-    caller: Caller, primary: int, deadline: float, ticket: bytes = b""
-) -> TransactionId:
-    """Create the transaction id for one commit attempt.
-
-    Args:
-        caller: The object that sends the client's requests.
-        primary: The Raft group that will record the transaction's outcome.
-        deadline: The event loop time at which the attempt expires and can no longer commit. The
-            expiry is limited to `LIFETIME_SECONDS_MAX` from now.
-        ticket: The prefix of the new id; may be empty. If the client has reserved keys for this
-            attempt, nodes recognize the attempt by this prefix and let it use those keys.
-    """
-    loop = asyncio.get_running_loop()
-    log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))
-    lifetime = max(0.0, min(deadline - loop.time(), LIFETIME_SECONDS_MAX))
-    return TransactionId(
-        number=ticket + caller.environment.randomness.randbytes(NUMBER_BYTES - len(ticket)),
-        primary=primary,
-        not_after=log_time + int(lifetime * 1000),
-    )
 
 
 def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:

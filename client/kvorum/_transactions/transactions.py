@@ -25,17 +25,26 @@ from kvorum._blocking import Blocking, BlockingContext, attribute, blocking, ite
 from kvorum._core import scan as _scan
 from kvorum._core.results import GET_AT, RANGE, RECOVERED, TRANSACTIONS, VALIDATED, Decoder
 from kvorum._errors import (
+    ClientClosed,
     Compacted,
     Conflict,
     DeadlineExceeded,
     InvalidRequest,
+    KvorumError,
+    LeaseLost,
     LimitExceeded,
     Locked,
+    NotAnInteger,
+    OutOfBounds,
     TransactionAborted,
+    Unavailable,
+    UnknownOutcome,
 )
 from kvorum._io.caller import Caller
 from kvorum._io.tracing import traced
+from kvorum._io.transaction_ids import new_identity
 from kvorum._io.user_warning import prepare_warning
+from kvorum._kv.fence import Fence, Holding, check_cluster, fences_of, find_loss
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import (
     REQUEST_BYTES_MAX,
@@ -57,7 +66,7 @@ from kvorum._transactions.coordinator import (
 from kvorum._transactions.early_locks import early_locks
 from kvorum._transactions.parts import Parts, Scanned, Write, written_item
 from kvorum._transactions.retries import Retries
-from kvorum._transactions.round import new_identity, send_last_message, send_round
+from kvorum._transactions.round import send_last_message, send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum._types import Bytes, Duration, Item, ScanResult, TransactionInfo
 from kvorum_proto.command_pb2 import (
@@ -81,6 +90,12 @@ READ_FAILURES_MAX = 3
 before reading them, unless it is already making writers wait through a `Reservation`.
 """
 PAGE_ITEMS = 1000
+NOTE_SECONDS_MAX = 1.0
+"""How long a `with` block delays its exception to find out whether its reads were stale."""
+
+RETRIED = (Conflict, Locked, TransactionAborted)
+_UNRELATED_TO_READS = (*RETRIED, ClientClosed, LeaseLost, TimeoutError, Unavailable, UnknownOutcome)
+_USE_RUN_TRANSACTION = "run_transaction() retries automatically"
 
 Protocol: TypeAlias = Literal["2pc", "3pc"]
 COORDINATORS: dict[Protocol, type[Coordinator] | type[ThreePhaseCoordinator]] = {
@@ -116,6 +131,7 @@ class Transaction:
         *,
         retries: Retries | None = None,
         is_repeated: bool = False,
+        fences: tuple[Fence, ...] = (),
     ) -> None:
         if protocol not in COORDINATORS:
             raise InvalidRequest(f"protocol is {protocol!r}; it must be '2pc' or '3pc'")
@@ -125,6 +141,7 @@ class Transaction:
         self._retries = retries
         """The retry state of `run_transaction`; None for a transaction that runs once."""
         self._parts = Parts()
+        self._fences = fences
         self._attempted: dict[int, TransactionPart] = {}
         """The reads and writes that this transaction tried to commit, by Raft group. Empty until
         the commit starts.
@@ -375,15 +392,55 @@ class Transaction:
         traceback: TracebackType | None,
     ) -> None:
         self._is_over = True
-        if kind is not None or self._parts.is_empty:
+        if error is not None:
+            await self._check_cause(error)
+            return
+        if self._parts.is_empty and not self._fences:
             return
         is_blind = not self._parts.has_reads
         retries = self._retries or Retries(self._caller, self._timeout, may_reserve=is_blind)
         try:
             await self._end(retries)
+        except (NotAnInteger, OutOfBounds) as failure:
+            if len(self._attempted) > 1:  # the rejecting group has validated only its own reads
+                await self._check_fences()
+                await self._check_cause(failure)
+            raise
+        except Conflict as conflict:
+            if self._retries is None:
+                conflict.args = (f"{conflict}; {_USE_RUN_TRANSACTION}",)
+            raise
         finally:
             if self._retries is None:
                 retries.close()
+
+    async def _check_cause(self, error: BaseException) -> None:
+        """Validate the reads that may have caused `error`. If that fails, raise the failure for
+        `run_transaction`, or add a note to `error` for a `with` block, which cannot retry.
+        """
+        is_unrelated = isinstance(error, _UNRELATED_TO_READS) or not isinstance(error, Exception)
+        if is_unrelated or not self._parts.has_observed:
+            return
+        self._parts.writes.clear()
+        try:
+            if self._retries is not None:
+                await self._end(self._retries)
+            else:
+                seconds = min(self._timeout, NOTE_SECONDS_MAX)
+                parts = self._parts.by_group(await self._caller.table("transaction", seconds))
+                await self._validate(parts, asyncio.get_running_loop().time() + seconds)
+        except KvorumError as failure:
+            if self._retries is not None:
+                raise failure from error
+            verb = "were" if isinstance(failure, Conflict) else "may have been"
+            error.add_note(
+                f"The transaction's reads {verb} stale, so this error may describe a state that "
+                f"never existed; {_USE_RUN_TRANSACTION}."
+            )
+
+    async def _check_fences(self) -> None:
+        if self._fences and (loss := await find_loss(self._caller, self._fences, self._timeout)):
+            raise loss from None
 
     async def _end(self, retries: Retries) -> None:
         """Commit the transaction's writes. For a read-only transaction, verify instead that the
@@ -392,7 +449,12 @@ class Transaction:
         Raise `Locked` if another transaction has locked a key and waiting does not help.
         """
         loop, budget = asyncio.get_running_loop(), retries.budget
-        parts = self._parts.by_group(await self._caller.table("transaction", self._timeout))
+        table = await self._caller.table("transaction", self._timeout)
+        check_cluster(self._caller, self._fences)
+        parts = self._parts.by_group(table)
+        for fence in self._fences:
+            part = parts.setdefault(table.group_of(fence._key), TransactionPart())
+            part.scans.append(fence._read())
         _check_sizes(parts)
         self._attempted = parts
         if self._parts.writes and budget.is_exhausted:
@@ -405,8 +467,9 @@ class Transaction:
                 if self._parts.writes:
                     return await self._commit(parts, retries)
                 return await self._validate(parts, budget.deadline)
-            except (Conflict, Locked, TransactionAborted) as error:
+            except RETRIED as error:
                 budget.record_failure(loop.time() - started_at)
+                await self._check_fences()  # a node reports a lost hold as a conflict
                 # The holder of the lock is probably about to change the keys that were read. In
                 # that case, retrying only the commit is futile, so let `run_transaction` rerun the
                 # whole transaction.
@@ -482,7 +545,11 @@ class TransactionMethods(KeyValue):
     """Transaction methods of `AsyncClient`."""
 
     def transaction(
-        self, *, protocol: Protocol = "2pc", timeout: Duration | None = None
+        self,
+        *,
+        protocol: Protocol = "2pc",
+        holding: Holding = None,
+        timeout: Duration | None = None,
     ) -> Transaction:
         """Create a serializable transaction over keys in any partitions.
 
@@ -494,6 +561,7 @@ class TransactionMethods(KeyValue):
         Args:
             protocol: `"2pc"` or `"3pc"`. With 3PC, a client that dies while committing does not
                 block others, but a commit across partitions takes one more round trip.
+            holding: Commit only while this lock or job is held, as in `put`.
             timeout: The deadline for each read and for the commit, in seconds. With 2PC, it also
                 limits how long a client that dies while committing blocks others.
 
@@ -504,6 +572,7 @@ class TransactionMethods(KeyValue):
             Conflict: Data that the transaction read has changed.
             Locked: Other transactions held locks on its keys until the deadline.
             TransactionAborted: The transaction expired before it was decided.
+            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
             UnknownOutcome: The transaction may be committed; call `transaction_outcome`.
 
         Example::
@@ -515,7 +584,8 @@ class TransactionMethods(KeyValue):
                 t.increment("account/b", by=10)
             assert (await kv.get("account/b")).value == b"10"
         """
-        return Transaction(self._caller, protocol, self._caller.seconds(timeout))
+        seconds = self._caller.seconds(timeout)
+        return Transaction(self._caller, protocol, seconds, fences=fences_of(holding))
 
     async def run_transaction(
         self,
@@ -523,20 +593,22 @@ class TransactionMethods(KeyValue):
         *,
         protocol: Protocol = "2pc",
         attempts_max: int = ATTEMPTS_MAX,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> T:
         """Run a function in a transaction, and retry it after conflicts.
 
         The first retries follow a random delay. After that, transactions that compete for the same
         keys take turns, so that every client makes progress. An exception from `function` discards
-        the writes and is propagated. When the attempts or the time run out, the last `Conflict`,
-        `Locked` or `TransactionAborted` is raised.
+        the writes. It propagates if the reads were valid; otherwise `function` runs again. When the
+        attempts or the time run out, the error of the last attempt is raised.
 
         Args:
             function: A coroutine function (a plain function for `Client`) that receives the
                 transaction. It may be called many times, so it should have no side effects.
             protocol: `"2pc"` or `"3pc"`; see `transaction`.
             attempts_max: The maximum number of attempts.
+            holding: Commit only while this lock or job is held, as in `put`.
             timeout: The deadline for all attempts together, in seconds.
 
         Returns:
@@ -546,6 +618,7 @@ class TransactionMethods(KeyValue):
             Conflict: Data that the last attempt read has changed.
             Locked: Other transactions held locks during the last attempt.
             TransactionAborted: The last attempt expired before it could commit.
+            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
             UnknownOutcome: The transaction may be committed. It is not retried.
 
         Example::
@@ -565,10 +638,18 @@ class TransactionMethods(KeyValue):
             raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
         caller, attempts, read_failures, last_error = self._caller, 1, 0, None
         attempted: dict[int, TransactionPart] = {}
+        fences = fences_of(holding)
         with closing(Retries(caller, caller.seconds(timeout))) as retries:
             while True:
                 may_repeat = attempts < attempts_max
-                t = Transaction(caller, protocol, math.inf, retries=retries, is_repeated=may_repeat)
+                t = Transaction(
+                    caller,
+                    protocol,
+                    math.inf,
+                    retries=retries,
+                    is_repeated=may_repeat,
+                    fences=fences,
+                )
                 try:
                     # A ticket means that the keys are reserved, so writers wait even without locks.
                     if read_failures < READ_FAILURES_MAX or retries.ticket:
@@ -579,7 +660,7 @@ class TransactionMethods(KeyValue):
                         if t._parts.writes:
                             release()
                         return result
-                except (Conflict, Locked, TransactionAborted) as error:
+                except RETRIED as error:
                     last_error, attempted = error, t._attempted
                     read_failures = read_failures + 1 if attempted and not t._parts.writes else 0
                     if not may_repeat or not await retries.wait(attempted, error):
@@ -665,6 +746,7 @@ def blocking_run_transaction(
     *,
     protocol: Protocol = "2pc",
     attempts_max: int = ATTEMPTS_MAX,
+    holding: Holding = None,
     timeout: Duration | None = None,
 ) -> T:
     """Run the synchronous `function` in a transaction, and retry it after conflicts. This is the
@@ -677,7 +759,12 @@ def blocking_run_transaction(
     # `_blocking` runs the function in the caller's thread and makes it awaitable.
     awaitable = cast("Callable[[Transaction], Awaitable[T]]", with_twin)
     return _run_transaction(
-        self, awaitable, protocol=protocol, attempts_max=attempts_max, timeout=timeout
+        self,
+        awaitable,
+        protocol=protocol,
+        attempts_max=attempts_max,
+        holding=holding,
+        timeout=timeout,
     )
 
 

@@ -6,6 +6,7 @@ from functools import update_wrapper
 from typing import Any, Generic, Literal, SupportsIndex, TypeVar, cast
 
 from kvorum._blocking import Blocking, blocking, iterating, plain
+from kvorum._kv.fence import Holding
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.watch import Places
 from kvorum._operations import as_key
@@ -90,7 +91,9 @@ class TypedClient(Generic[T]):
         items = await self._client.get_many(keys, max_staleness=max_staleness, timeout=timeout)
         return KeyDict((key, typed_item(item, self._codec)) for key, item in items.items())
 
-    async def delete(self, key: Bytes, *, timeout: Duration | None = None) -> DeleteResult:
+    async def delete(
+        self, key: Bytes, *, holding: Holding = None, timeout: Duration | None = None
+    ) -> DeleteResult:
         """Delete a key, like `AsyncClient.delete`.
 
         Returns:
@@ -101,7 +104,7 @@ class TypedClient(Generic[T]):
             await kv.put("size", "3")
             assert (await kv.typed(JSON).delete("size")).deleted
         """
-        return await self._client.delete(key, timeout=timeout)
+        return await self._client.delete(key, holding=holding, timeout=timeout)
 
     async def put(
         self,
@@ -110,6 +113,7 @@ class TypedClient(Generic[T]):
         *,
         lease: SupportsIndex | None = None,
         ttl: Duration | None = None,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> PutResult:
         """Encode `value` and store it under `key`, like `AsyncClient.put`.
@@ -123,7 +127,9 @@ class TypedClient(Generic[T]):
             assert (await kv.get("limits")).text == '{"users":5}'
         """
         encoded = self._codec.encode(value)
-        return await self._client.put(key, encoded, lease=lease, ttl=ttl, timeout=timeout)
+        return await self._client.put(
+            key, encoded, lease=lease, ttl=ttl, holding=holding, timeout=timeout
+        )
 
     async def compare_and_set(
         self,
@@ -134,6 +140,7 @@ class TypedClient(Generic[T]):
         lease: SupportsIndex | None = None,
         ttl: Duration | None = None,
         keep_ttl: bool | None = None,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> PutResult:
         """Store `value` only if `key` has not changed since it was read.
@@ -166,6 +173,7 @@ class TypedClient(Generic[T]):
             lease=lease,
             ttl=ttl,
             keep_ttl=keep_ttl,
+            holding=holding,
             timeout=timeout,
         )
 
@@ -203,7 +211,11 @@ class TypedClient(Generic[T]):
         return typed_item(item, codec)
 
     def transaction(
-        self, *, protocol: Protocol = "2pc", timeout: Duration | None = None
+        self,
+        *,
+        protocol: Protocol = "2pc",
+        holding: Holding = None,
+        timeout: Duration | None = None,
     ) -> TypedTransaction[T]:
         """Create a serializable transaction, like `AsyncClient.transaction`.
 
@@ -215,7 +227,7 @@ class TypedClient(Generic[T]):
             async with kv.typed(JSON).transaction() as t:
                 t.put("hosts", ["db1"])
         """
-        transaction = self._client.transaction(protocol=protocol, timeout=timeout)
+        transaction = self._client.transaction(protocol=protocol, holding=holding, timeout=timeout)
         return TypedTransaction(transaction, self._codec)
 
     async def run_transaction(
@@ -224,6 +236,7 @@ class TypedClient(Generic[T]):
         *,
         protocol: Protocol = "2pc",
         attempts_max: int = transactions.ATTEMPTS_MAX,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> R:
         """Run `function` in a transaction and retry it after conflicts, like
@@ -245,7 +258,11 @@ class TypedClient(Generic[T]):
             return function(TypedTransaction(t, self._codec))
 
         return await self._client.run_transaction(
-            with_codec, protocol=protocol, attempts_max=attempts_max, timeout=timeout
+            with_codec,
+            protocol=protocol,
+            attempts_max=attempts_max,
+            holding=holding,
+            timeout=timeout,
         )
 
     def scan(
@@ -379,6 +396,7 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
         *,
         protocol: Protocol = "2pc",
         attempts_max: int = transactions.ATTEMPTS_MAX,
+        holding: Holding = None,
         timeout: Duration | None = None,
     ) -> R:
         """Run the synchronous `function` in a transaction, and retry it after conflicts."""
@@ -389,7 +407,12 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
         # `_blocking` runs the function in the caller's thread and makes it awaitable.
         awaitable = cast("Callable[[TypedTransaction[T]], Awaitable[R]]", with_twin)
         return _run_transaction(
-            self, awaitable, protocol=protocol, attempts_max=attempts_max, timeout=timeout
+            self,
+            awaitable,
+            protocol=protocol,
+            attempts_max=attempts_max,
+            holding=holding,
+            timeout=timeout,
         )
 
     update_wrapper(run_transaction, TypedClient.run_transaction)

@@ -11,6 +11,7 @@ RESERVATION_MS_MAX = 10_000
 keys that makes other requests wait, so that a transaction that keeps conflicting can commit.
 """
 
+NUMBER_BYTES = 16
 TICKET_BYTES = 8
 
 

@@ -392,6 +392,8 @@ class KvMachine:
             # A prepare or decide yields inside its handler, after it is known not to be a retry.
             if must_yield and arm in PLAIN_WRITES:
                 raise yielded()
+            if submission.HasField("within"):
+                transactions.check_pending(submission.within)
             result = handler(getattr(submission, arm))
         except Rejection as rejection:
             self._sweep.pending.clear()

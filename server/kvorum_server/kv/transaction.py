@@ -394,6 +394,15 @@ class Transactions:
         self._decisions.record(identity, COMMITTED, self.stamp, participants)
         return COMMITTED
 
+    def check_pending(self, identity: TransactionId) -> None:
+        """Raise Rejection if the participants may have released the transaction's locks."""
+        self._check_primary(identity)
+        if self.stamp > identity.not_after or self._decisions.outcome(identity) != PENDING:
+            raise Rejection(
+                ErrorCode.TRANSACTION_ABORTED,
+                "the transaction that protects this command has ended; nothing was written",
+            )
+
     def recover(self, recover: Recover, result: Result, _: Budget) -> None:
         """Write a transaction's outcome to `result`: PENDING if it may still commit, or FORGOTTEN
         if this group cannot determine it.

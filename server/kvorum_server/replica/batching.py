@@ -30,6 +30,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.levels import (
+    FENCED_COMMANDS_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
     TIMELINE_LEVEL,
@@ -202,7 +203,7 @@ def admit(
             continue
         error = None if authorizer is None else authorizer.command(submission)
         if error is None and not (from_node and submission.WhichOneof("command") in NODE_COMMANDS):
-            error = machine.admit(submission) or _check_request_id(submission, level)
+            error = machine.admit(submission) or _check_level(submission, level)
         if error is not None:
             rejections.setdefault(position, Result(error=error).SerializeToString())
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
@@ -319,13 +320,19 @@ def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, 
     return has_changed
 
 
-def _check_request_id(submission: Submission, level: int) -> Error | None:
-    if level >= REQUEST_IDS_LEVEL or submission.session or not submission.HasField("request"):
-        return None
+def _check_level(submission: Submission, level: int) -> Error | None:
+    if level < REQUEST_IDS_LEVEL and not submission.session and submission.HasField("request"):
+        return _needs_level("request ids", REQUEST_IDS_LEVEL, level)
+    if level < FENCED_COMMANDS_LEVEL and submission.HasField("within"):
+        return _needs_level("fenced commands", FENCED_COMMANDS_LEVEL, level)
+    return None
+
+
+def _needs_level(features: str, needed: int, level: int) -> Error:
     return Error(
         code=UNAVAILABLE,
-        message=f"request ids need feature level {REQUEST_IDS_LEVEL}, the cluster is at {level}; "
-        f"run 'kvorum cluster level {REQUEST_IDS_LEVEL}'",
+        message=f"{features} need feature level {needed}, the cluster is at {level}; "
+        f"run 'kvorum cluster level {needed}'",
     )
 
 

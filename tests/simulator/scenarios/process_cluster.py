@@ -13,6 +13,7 @@ Tests can use :func:`run_processes` to run programs on a fault-free cluster in v
 ``run.py`` adds faults and checks to make a scenario.
 """
 
+import asyncio
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -135,6 +136,9 @@ class ProcessCluster:
         ]
 
 
+QUIET_CONFIG = Config(tick_ms=200, heartbeat_ticks=2, election_ticks_min=6, election_ticks_max=10)
+
+
 @contextmanager
 def quiet_cluster(
     *, seed: int = 1, seconds: int = 3600, **changes: Any
@@ -146,7 +150,7 @@ def quiet_cluster(
     """
     quiet = scripted_options(
         nodes=1,
-        config=Config(tick_ms=200, heartbeat_ticks=2, election_ticks_min=6, election_ticks_max=10),
+        config=QUIET_CONFIG,
         liveness=seconds * SECOND,
     )
     setup = ProcessCluster(seed, replace(quiet, **changes))
@@ -165,3 +169,15 @@ def run_processes(*programs: Program, **options: Any) -> ProcessCluster:
         for program in programs:
             setup.enter(program).start()
     return setup
+
+
+def run_client(program, *, level=0, partitions=4, **client_options):
+    """Run `program(kv)` on a fault-free node at the feature `level` (0: the highest)."""
+
+    async def with_client(process):
+        async with process.client(**client_options) as kv:
+            await asyncio.sleep(5)  # a log entry sets a low level
+            await program(kv)
+
+    config = replace(QUIET_CONFIG, initial_level=level)
+    run_processes(with_client, partitions=partitions, config=config)

@@ -9,9 +9,10 @@ import asyncio
 import pytest
 
 from kvorum import Conflict, DeadlineExceeded, Locked
+from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.coordinator import MaybePrepared
 from kvorum._transactions.reservation import Reservation
-from kvorum._transactions.round import new_identity, send_round
+from kvorum._transactions.round import send_round
 from kvorum_proto.command_pb2 import Prepare, Submission, TransactionPart
 from kvorum_server.config import Config
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_processes

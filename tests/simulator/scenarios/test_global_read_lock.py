@@ -6,8 +6,9 @@ from collections.abc import Sequence
 import pytest
 
 from kvorum import AsyncClient, Locked, TransactionAborted
+from kvorum._io.transaction_ids import new_identity
 from kvorum._transactions.global_read_lock import global_read_lock
-from kvorum._transactions.round import new_identity, send_round
+from kvorum._transactions.round import send_round
 from kvorum_proto.command_pb2 import (
     ABORTED,
     Decide,

@@ -1,0 +1,27 @@
+"""Create the ids of transactions."""
+
+import asyncio
+
+from kvorum._io.caller import Caller
+from kvorum_proto.command_pb2 import TransactionId
+from kvorum_proto.wire.transaction_ids import NUMBER_BYTES
+
+LIFETIME_SECONDS_MAX = 30.0
+"""The longest life of a commit attempt, and therefore of the locks of a crashed client."""
+
+
+async def new_identity(
+    caller: Caller, primary: int, deadline: float, ticket: bytes = b""
+) -> TransactionId:
+    """Return the id of a commit attempt that expires at `deadline`, a time of the event loop.
+
+    The id starts with `ticket`, by which nodes recognize the attempt's reservation.
+    """
+    loop = asyncio.get_running_loop()
+    log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))
+    lifetime = max(0.0, min(deadline - loop.time(), LIFETIME_SECONDS_MAX))
+    return TransactionId(
+        number=ticket + caller.environment.randomness.randbytes(NUMBER_BYTES - len(ticket)),
+        primary=primary,
+        not_after=log_time + int(lifetime * 1000),
+    )

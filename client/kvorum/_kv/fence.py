@@ -1,0 +1,160 @@
+"""The `holding` argument of writes.
+
+A holder's key exists exactly as long as its hold, and its create revision is the fencing token. A
+write is therefore fenced if it is atomic with a check of that key.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Protocol, Self, TypeAlias
+
+from kvorum._core.results import GET
+from kvorum._errors import InvalidRequest, LeaseLost, LockLost
+from kvorum._io.caller import Caller
+from kvorum._operations import INT64_MAX, RESERVED
+from kvorum._types import Duration
+from kvorum_proto.command_pb2 import Compare, Query, RangeRead
+
+
+class Fence:
+    """One acquisition of a lock, permit, leadership or job, for the `holding` argument of writes.
+
+    Returned by `Lock.fence` and `Job.fence`; do not construct it directly. Use it to write from
+    another thread or process. It can be pickled, or converted with `str` and `parse`.
+    """
+
+    __slots__ = ("_caller", "_cluster", "_key", "_lose", "_token")
+
+    def __init__(self, cluster: bytes, key: bytes, token: int) -> None:
+        self._cluster, self._key, self._token = cluster, bytes(key), token
+        self._caller: Caller | None = None
+        self._lose: Callable[[], None] | None = None
+
+    def __str__(self) -> str:
+        return f"{self._cluster.hex()}-{self._key.hex()}-{self._token}"
+
+    def __repr__(self) -> str:
+        return f"<Fence of {self._name}, token {self._token}>"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Fence, (self._cluster, self._key, self._token)
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Convert the result of `str(fence)` back to a fence.
+
+        Args:
+            text: The string.
+
+        Returns:
+            The fence.
+
+        Raises:
+            InvalidRequest: `text` is not a fence.
+
+        Example::
+
+            async with kv.lock("nightly") as lock:
+                await kv.put("report", "done", holding=Fence.parse(str(lock.fence)))
+        """
+        try:
+            cluster, key, token = text.split("-")
+            fence = cls(bytes.fromhex(cluster), bytes.fromhex(key), int(token))
+        except ValueError:
+            fence = cls(b"", b"", 0)
+        is_recipe = fence._key.startswith(RESERVED) and fence._key.count(RESERVED) == 3
+        if not (is_recipe and 0 < fence._token <= INT64_MAX):
+            raise InvalidRequest(f"{text!r} is not a fence; pass the result of str(lock.fence)")
+        return fence
+
+    @property
+    def _is_job(self) -> bool:
+        return self._key.startswith(b"\x00queue\x00")
+
+    @property
+    def _name(self) -> str:
+        _, kind, name, _ = self._key.decode(errors="backslashreplace").split("\x00")
+        if name.startswith("{") and name.find("}") == len(name) - 1:
+            name = name[1:-1]
+        nouns = {"queue": "job of", "election": "leadership of", "semaphore": "permit of"}
+        return f"the {nouns.get(kind, 'lock')} {name!r}"
+
+    def _compare(self) -> Compare:
+        return Compare(key=self._key, relation=Compare.EQUAL, create_revision=self._token)
+
+    def _read(self) -> RangeRead:
+        # The next consumer of a job reuses its key. A lock's is unique, but `proclaim` writes it.
+        revision = self._token if self._is_job else INT64_MAX
+        return RangeRead(key=self._key, range_end=self._key + b"\x00", revision=revision, count=1)
+
+    def _report_loss(self, caller: Caller) -> LeaseLost:
+        """Mark the hold as lost, and return the error for a write of `caller`."""
+        if self._lose is not None and caller is self._caller:  # other clients have other threads
+            self._lose()
+        return (LeaseLost if self._is_job else LockLost)(
+            f"{self._name} is no longer held with token {self._token}, because it expired or was "
+            "released or broken; nothing was written"
+        )
+
+
+class Held(Protocol):
+    """A lock or a job, of either client."""
+
+    @property
+    def fence(self) -> Fence:
+        """The current acquisition."""
+
+
+Holding: TypeAlias = Held | Fence | Iterable[Held | Fence] | None
+
+
+def own_fence(caller: Caller, key: bytes, token: int, lose: Callable[[], None]) -> Fence:
+    """Return the fence of a hold of `caller`. `lose` runs if a write finds that it has ended."""
+    fence = Fence(caller.dispatcher.cluster_id, key, token)
+    fence._caller, fence._lose = caller, lose
+    return fence
+
+
+def fences_of(holding: Holding) -> tuple[Fence, ...]:
+    """Return the current acquisitions of `holding`. Call this before the first `await`."""
+    if holding is None:
+        return ()
+    given: object = holding
+    fences = []
+    for held in given if isinstance(given, Iterable) and not isinstance(given, str) else [given]:
+        fence = getattr(held, "fence", held)
+        if not isinstance(fence, Fence):
+            raise TypeError(
+                "holding must be a lock, permit, leadership, job or Fence, or a list of them, not "
+                f"{type(held).__name__}"
+            )
+        fences.append(fence)
+    if not fences:
+        # An exhausted iterator must not turn into an unprotected write.
+        raise InvalidRequest("holding is empty; pass None to write without a lock")
+    return tuple(fences)
+
+
+def check_cluster(caller: Caller, fences: Iterable[Fence]) -> None:
+    """Raise `InvalidRequest` for a fence from another cluster. `caller` must have connected."""
+    for fence in fences:
+        if fence._cluster != caller.dispatcher.cluster_id:
+            raise InvalidRequest(
+                f"{fence._name} is held in cluster {fence._cluster.hex()}, so it cannot protect a "
+                f"write to cluster {caller.dispatcher.cluster_id.hex()}; acquire it there"
+            )
+
+
+async def find_loss(caller: Caller, fences: Sequence[Fence], timeout: Duration) -> LeaseLost | None:
+    """Return the error for the first of `fences` that the cluster reports as ended, or None."""
+    table, calls = await caller.table("get", timeout), []
+    for fence in fences:
+        query = Query()
+        query.get.key = fence._key
+        calls.append(caller.start_query(caller.route(table, fence._key), query, GET, timeout))
+    items = await caller.outcomes(calls)
+    for fence, item in zip(fences, items, strict=True):
+        if isinstance(item, BaseException):
+            continue
+        if item is None or item.create_revision != fence._token:
+            return fence._report_loss(caller)
+    return None

@@ -1,0 +1,179 @@
+"""Send a put, delete, increment or txn that applies only while its fences are held.
+
+A fence in the command's partition becomes a compare around the command. The key of any other fence
+is read-locked by a transaction whose primary is the command's partition. The command applies only
+while that transaction is pending (`Submission.within`), and the client then aborts the transaction.
+"""
+
+import asyncio
+import itertools
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TypeVar
+
+from kvorum._core.results import DECIDED, PREPARED, TXN, Decoder
+from kvorum._core.routing import RoutingTable
+from kvorum._errors import (
+    Conflict,
+    DeadlineExceeded,
+    InvalidRequest,
+    Locked,
+    TransactionAborted,
+    UnknownOutcome,
+)
+from kvorum._io.caller import Caller
+from kvorum._io.commit_budget import CommitBudget
+from kvorum._io.transaction_ids import new_identity
+from kvorum._kv.fence import Fence, check_cluster, find_loss
+from kvorum._types import Duration
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import FENCED_COMMANDS_LEVEL
+
+T = TypeVar("T")
+
+_GET: Decoder[wire.GetResult] = Decoder("get", lambda result: result.get)
+_COMMITTED: Decoder[int] = Decoder(
+    "decide", lambda result: result.decide.revision, waits_for_locks=False
+)
+
+
+async def fenced_write(
+    caller: Caller,
+    batch: wire.CommandBatch,
+    decoder: Decoder[T],
+    fences: Sequence[Fence],
+    timeout: Duration | None,
+) -> T:
+    """Send the command in `batch` and return its result, or raise the loss of one of `fences`."""
+    table = await caller.table(decoder.arm, timeout)
+    check_cluster(caller, fences)
+    budget, loop = CommitBudget(caller.seconds(timeout)), asyncio.get_running_loop()
+    write = _FencedWrite(caller, table, batch.submissions[0], fences, budget.deadline)
+    failures = itertools.count(1)
+    while True:
+        started_at = loop.time()
+        try:
+            return decoder.decode(await write.attempt())
+        except (Conflict, Locked, TransactionAborted) as error:
+            budget.record_failure(loop.time() - started_at)
+            if loss := await find_loss(caller, fences, write.remaining):
+                raise loss from None
+            await caller.back_off(next(failures), budget.last_start - loop.time())
+            if budget.is_exhausted:
+                raise (Locked if isinstance(error, Locked) else DeadlineExceeded)(
+                    f"the fenced {decoder.arm} timed out, and nothing was written: {error}"
+                ) from error
+
+
+class _FencedWrite:
+    def __init__(
+        self,
+        caller: Caller,
+        table: RoutingTable,
+        submission: wire.Submission,
+        fences: Sequence[Fence],
+        deadline: float,
+    ) -> None:
+        self._caller, self._deadline = caller, deadline
+        self._arm = arm = submission.WhichOneof("command") or ""
+        self._command = command = getattr(submission, arm)
+        self._operation = wire.Operation(**{arm: command})
+        group = table.group_of_txn(command) if arm == "txn" else table.group_of(command.key)
+        self._route = caller.dispatcher.route(group)
+        self._remote: dict[int, list[Fence]] = {}
+        for fence in fences:
+            self._remote.setdefault(table.group_of(fence._key), []).append(fence)
+        self._local = self._remote.pop(group, [])
+
+    @property
+    def remaining(self) -> float:
+        return max(0.0, self._deadline - asyncio.get_running_loop().time())
+
+    async def attempt(self) -> wire.Result:
+        if not self._remote:
+            return await self._send(None)
+        caller = self._caller
+        is_old = caller.dispatcher.directory.level < FENCED_COMMANDS_LEVEL
+        self._check_support(is_old)
+        identity = await new_identity(caller, self._route.group, self._deadline)
+        try:
+            await self._lock_remote(identity)
+            return await (self._commit(identity) if is_old else self._send(identity))
+        finally:
+            abort = wire.Decide(transaction=identity, participants=sorted(self._remote))
+            caller.send_and_forget(self._route, wire.Submission(decide=abort), DECIDED)
+
+    def _check_support(self, is_old: bool) -> None:
+        put = self._operation.put
+        if not self._caller.dispatcher.has_sessions:
+            need = "a client without sessions=False"
+        elif is_old and (self._arm == "txn" or put.lease or put.ttl_ms):
+            level = FENCED_COMMANDS_LEVEL
+            need = f"feature level {level} ('kvorum cluster level {level}')"
+        else:
+            return
+        raise InvalidRequest(
+            f"the key and the lock are in different partitions, so this write needs {need}; "
+            "alternatively, give both a common {tag}"
+        )
+
+    async def _lock_remote(self, identity: wire.TransactionId) -> None:
+        caller, calls = self._caller, []
+        for group, fences in self._remote.items():
+            batch = wire.CommandBatch()
+            batch.submissions.add(prepare=wire.Prepare(transaction=identity, part=_part(fences)))
+            route = caller.dispatcher.route(group)
+            calls.append(caller.start_command(route, batch, PREPARED, self.remaining))
+        try:
+            await caller.finish_all(calls)
+        except UnknownOutcome as error:
+            raise DeadlineExceeded(
+                "the partition of the lock did not respond in time; nothing was written"
+            ) from error
+
+    async def _send(self, within: wire.TransactionId | None) -> wire.Result:
+        batch = wire.CommandBatch()
+        txn = batch.submissions.add(within=within).txn
+        txn.success.append(self._operation)
+        for fence in self._local:
+            txn.compares.append(fence._compare())
+            if len(self._local) > 1:
+                txn.failure.add().txn.compares.append(fence._compare())
+        decoder = replace(TXN, request=self._arm)
+        response = await self._caller.command(self._route, batch, decoder, self.remaining)
+        if response.succeeded:
+            return response.results[0]
+        are_held = [result.txn.succeeded for result in response.results] or [False]
+        raise self._local[are_held.index(False)]._report_loss(self._caller)
+
+    async def _commit(self, identity: wire.TransactionId) -> wire.Result:
+        """Below level 7, commit the command in the transaction. A read supplies its result."""
+        caller, command, part = self._caller, self._command, _part(self._local)
+        found = wire.GetResult()
+        if self._arm != "put" or command.previous:
+            query = wire.Query()
+            query.get.key = command.key
+            found = await caller.query(self._route, query, _GET, self.remaining)
+            part.reads.add(key=command.key, mod_revision=found.item.mod_revision)
+        part.writes.append(self._operation)
+        if self._arm == "put":
+            part.writes[0].put.previous = False
+        batch, others = wire.CommandBatch(), sorted(self._remote)
+        batch.submissions.add(
+            decide=wire.Decide(transaction=identity, commit=True, part=part, participants=others)
+        )
+        result = wire.Result()
+        response = getattr(result, self._arm)
+        # The session makes a retry return the revision of the first copy.
+        response.revision = await caller.command(self._route, batch, _COMMITTED, self.remaining)
+        if self._arm == "increment":
+            response.value = int(found.item.value or 0) + command.by
+        elif command.previous and found.HasField("item"):
+            response.previous.CopyFrom(found.item)
+        if self._arm == "delete":
+            response.deleted = found.HasField("item")
+        return result
+
+
+def _part(fences: Sequence[Fence]) -> wire.TransactionPart:
+    return wire.TransactionPart(scans=[fence._read() for fence in fences])

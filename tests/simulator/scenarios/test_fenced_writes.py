@@ -1,0 +1,300 @@
+"""Tests of the `holding` argument, with the lock in the key's partition and in another one."""
+
+import asyncio
+import contextlib
+import pickle
+import random
+from dataclasses import replace
+
+import pytest
+
+from kvorum import (
+    JSON,
+    Get,
+    InvalidRequest,
+    LeaseLost,
+    LockLost,
+    OutOfBounds,
+    Put,
+    TransactionAborted,
+)
+from kvorum._core.results import DECIDED, PUT
+from kvorum._io.transaction_ids import new_identity
+from kvorum._kv.fence import Fence
+from kvorum._kv.fenced_write import fenced_write
+from kvorum_proto import command_pb2 as wire
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
+
+BOTH = pytest.mark.parametrize("is_near", [True, False], ids=["same partition", "another"])
+LEVELS = pytest.mark.parametrize("level", [1, 6, 7])
+
+
+async def key_for(kv, is_near):
+    """Return a key in the partition of the tag {l}, or in another partition."""
+    home = await kv.partition_of("{l}")
+    for key in map(str, range(100)):
+        if (await kv.partition_of(key) == home) == is_near:
+            return key
+    raise AssertionError("no such key")
+
+
+async def break_lock(kv, lock):
+    """End the hold in the cluster, so that its client does not know."""
+    await kv.revoke_lease(lock._taken().kept_lease.lease)
+    assert lock.held
+
+
+async def put_in_block(kv, key, holding, protocol="2pc"):
+    async with kv.transaction(holding=holding, protocol=protocol) as t:
+        t.put(key, "2")
+
+
+async def put_with_retries(kv, key, holding):
+    attempts = []
+
+    async def write(t):
+        assert not attempts, "a loss must not be retried"
+        attempts.append(await t.get(key))
+        t.put(key, "2")
+
+    await kv.run_transaction(write, holding=holding)
+
+
+WRITES = [
+    lambda kv, key, held: kv.put(key, "2", holding=held),
+    lambda kv, key, held: kv.delete(key, holding=held),
+    lambda kv, key, held: kv.increment(key, holding=held),
+    lambda kv, key, held: kv.typed(JSON).put(key, 2, holding=held),
+    lambda kv, key, held: kv.typed(JSON).delete(key, holding=held),
+    lambda kv, key, held: put_in_block(kv.typed(JSON), key, held, "3pc"),
+    lambda kv, key, held: put_with_retries(kv.typed(JSON), key, held),
+    put_in_block,
+    put_with_retries,
+]
+LEVEL_7_WRITES = [
+    lambda kv, key, held: kv.put(key, "2", ttl=60, holding=held),
+    lambda kv, key, held: kv.increment(key, ttl=60, holding=held),
+    lambda kv, key, held: kv.compare_and_set(key, "2", expected="1", holding=held),
+    lambda kv, key, held: kv.txn(
+        when=[kv.value(key) == ""], otherwise=[Put(key, "2")], holding=held
+    ),
+]
+
+
+@BOTH
+@LEVELS
+def test_write_applies_only_while_held(is_near, level):
+    async def program(kv):
+        key = await key_for(kv, is_near)
+        for write in WRITES + LEVEL_7_WRITES * (is_near or level == 7):
+            lock = kv.lock("{l}")
+            await lock.acquire()
+            await kv.put(key, "1")
+            await write(kv, key, lock)
+            changed = await kv.get(key)
+            assert changed is None or changed.value != b"1"
+            await kv.put(key, "1")
+            await break_lock(kv, lock)
+            with pytest.raises(LockLost, match="nothing was written"):
+                await write(kv, key, lock)
+            assert (await kv.get(key)).value == b"1"
+            assert lock.lost.is_set()
+            await kv.put(key, "not fenced")
+            await lock.release()
+
+    run_client(program, level=level, namespace="shop")
+
+
+@BOTH
+@LEVELS
+def test_results_equal_those_of_plain_writes(is_near, level):
+    async def program(kv):
+        key = await key_for(kv, is_near)
+        async with kv.lock("{l}") as lock:
+            assert not (await kv.delete(key, holding=lock)).deleted
+            assert await kv.increment(key, 5, holding=lock) == 5
+            assert await kv.increment(key, 2, holding=lock) == 7
+            with pytest.raises(OutOfBounds):
+                await kv.increment(key, maximum=7, holding=lock)
+            old = await kv.get(key)
+            put = await kv.put(key, "x", previous=True, holding=lock)
+            new = await kv.get(key)
+            assert (put.previous, put.revision) == (old, new.mod_revision)
+            gone = await kv.delete(key, previous=True, holding=lock)
+            assert (gone.deleted, gone.previous, gone.revision) == (True, new, put.revision + 1)
+        assert not await lock.locked()
+
+    run_client(program, level=level, namespace="shop")
+
+
+def test_txn_across_partitions_needs_level_7():
+    async def program(kv):
+        key = await key_for(kv, False)
+        async with kv.lock("{l}") as lock:
+            for write in LEVEL_7_WRITES:
+                with pytest.raises(InvalidRequest, match="feature level 7"):
+                    await write(kv, key, lock)
+            await kv.raise_level(7)
+            await asyncio.sleep(2)  # nodes announce the level within eight ticks
+            result = await kv.txn(then=[Put(key, "1"), Get(key)], holding=lock)
+            assert result.results[1] == await kv.get(key)
+
+    run_client(program, level=6)
+
+
+@BOTH
+def test_one_lost_hold_of_several_is_named(is_near):
+    async def program(kv):
+        key, permit = await key_for(kv, is_near), kv.semaphore("{l}s", permits=2).permit()
+        async with kv.election("{l}e").campaign() as leadership:
+            await permit.acquire()
+            await leadership.proclaim("changes the mod revision")
+            await kv.put(key, "1", holding=[leadership, permit])
+            await put_in_block(kv, key, [leadership, permit])
+            await break_lock(kv, permit)
+            with pytest.raises(LockLost, match="the permit of"):
+                await kv.put(key, "3", holding=[leadership, permit])
+
+    run_client(program)
+
+
+@BOTH
+def test_earlier_delivery_of_a_job_cannot_write(is_near):
+    async def program(kv):
+        key, queue = await key_for(kv, is_near), kv.queue("{l}")
+        await queue.put("job")
+        with contextlib.suppress(KeyError):
+            async with queue.take() as job:
+                old = pickle.loads(pickle.dumps(job.fence))
+                raise KeyError
+        async with queue.take() as job:
+            await kv.put(key, "1", holding=job)
+            for write in WRITES:
+                with pytest.raises(LeaseLost) as lost:
+                    await write(kv, key, old)
+                assert lost.type is LeaseLost
+        assert ((await kv.get(key)).value, await queue.size()) == (b"1", 0)
+
+    run_client(program)
+
+
+def test_late_write_does_not_borrow_the_next_hold():
+    async def program(kv):
+        lock, resume = kv.lock("l"), asyncio.Event()
+
+        async def write_late():
+            await resume.wait()
+            await kv.put("k", "late", holding=lock)
+
+        async with lock:
+            late = asyncio.create_task(write_late())
+        async with lock:
+            await asyncio.create_task(kv.put("k", "from a child task", holding=lock))
+            resume.set()
+            with pytest.raises(LockLost, match="another thread or task"):
+                await late
+        with pytest.raises(LockLost, match="released"):
+            await kv.put("k", "after the block", holding=lock)
+        assert (await kv.get("k")).value == b"from a child task"
+
+    run_client(program)
+
+
+def test_invalid_holds_are_rejected():
+    async def program(kv):
+        waiter = kv.lock("l")
+        async with kv.lock("l") as lock:
+            waiting = asyncio.create_task(waiter.acquire())
+            await asyncio.sleep(0.5)
+            foreign = Fence.parse("ff" + str(lock.fence))
+            for holding, error, message in (
+                (waiter, InvalidRequest, "acquire it first"),
+                (foreign, InvalidRequest, "is held in cluster ff"),
+                ([], InvalidRequest, "is empty"),
+                ("l", TypeError, "not str"),
+                (lock.token, TypeError, "not int"),
+            ):
+                for write in WRITES:
+                    with pytest.raises(error, match=message):
+                        await write(kv, "k", holding)
+        await waiting
+        await waiter.release()
+        assert await kv.get("k") is None
+
+    run_client(program)
+
+
+@BOTH
+@pytest.mark.parametrize("level", [6, 7])
+def test_retry_after_the_loss_returns_the_stored_result(is_near, level):
+    async def program(process):
+        async with process.client(timeout=20) as kv, process.client() as operator:
+            key, lock = await key_for(kv, is_near), kv.lock("{l}")
+            await lock.acquire()
+            await kv.put(key, "1")
+            streams = [one for one in process._streams.values() if one.is_open]
+            writing = asyncio.create_task(kv.put(key, "2", holding=lock))
+            # Drop the responses from the moment at which the write itself is in flight.
+            while not any(is_write(call) for call in kv._caller.dispatcher.pending.calls):
+                await asyncio.sleep(0.00002)
+            for stream in streams:
+                stream.deliver = lambda data: None
+            await asyncio.sleep(0.1)
+            written = await operator.get(key)
+            await operator.put(key, "3")
+            await break_lock(operator, lock)
+            assert (written.value, writing.done()) == (b"2", False)
+            assert (await writing).revision == written.mod_revision
+            assert (await kv.get(key)).value == b"3"
+
+    def is_write(call):
+        return call.request in ("put", "decide")
+
+    run_processes(program, partitions=4, config=replace(QUIET_CONFIG, initial_level=level))
+
+
+@pytest.mark.parametrize("ending", ["abort", "deadline"])
+def test_command_after_the_end_of_its_transaction_is_rejected(ending):
+    async def program(kv):
+        caller = kv._caller
+        group = (await caller.table("test", None)).group_of(b"k")
+        identity = await new_identity(caller, group, asyncio.get_running_loop().time() + 2)
+
+        async def send(decoder, **fields):
+            batch = wire.CommandBatch(submissions=[wire.Submission(**fields)])
+            await caller.command_on(b"k", batch, decoder, None)
+
+        await send(PUT, within=identity, put=wire.Put(key=b"k", value=b"1"))
+        if ending == "abort":
+            await send(DECIDED, decide=wire.Decide(transaction=identity))
+        else:
+            await asyncio.sleep(2.1)
+        with pytest.raises(TransactionAborted):
+            await send(PUT, within=identity, put=wire.Put(key=b"k", value=b"2"))
+        assert (await kv.get("k")).value == b"1"
+
+    run_client(program)
+
+
+def test_write_is_rejected_if_the_lock_partition_needs_a_session():
+    async def program(kv):
+        batch = wire.CommandBatch()
+        batch.submissions.add().put.key = (await key_for(kv, False)).encode()
+        async with kv.lock("{l}") as lock:
+            with pytest.raises(InvalidRequest, match="sessions=False"):
+                await fenced_write(kv._caller, batch, PUT, [lock.fence], None)
+
+    run_client(program, sessions=False)
+
+
+def test_parse_accepts_or_rejects_mutated_text():
+    draw, valid, accepted = random.Random(1), str(Fence(b"c", b"\0lock\0{l}\x0007", 7)), 0
+    for _ in range(2000):
+        at = draw.randrange(len(valid))
+        text = valid[:at] + draw.choice(["", "0", "f", "-", "\u00e9", "9" * 21]) + valid[at + 1 :]
+        with contextlib.suppress(InvalidRequest):
+            fence = Fence.parse(text)
+            assert repr(fence) == repr(Fence.parse(str(fence)))
+            assert fence._compare().create_revision > 0
+            accepted += 1
+    assert 0 < accepted < 2000

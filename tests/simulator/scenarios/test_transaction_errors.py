@@ -1,0 +1,100 @@
+"""Tests of exceptions that a transaction's function raises after stale reads."""
+
+import asyncio
+
+import pytest
+
+from kvorum import Conflict, DeadlineExceeded, OutOfBounds
+from tests.simulator.scenarios.process_cluster import run_client
+from tests.simulator.scenarios.test_early_locks import KEYS, write_until
+
+
+@pytest.mark.parametrize("read", [lambda t: t.get("k"), lambda t: anext(t.scan(prefix="k"))])
+def test_exception_propagates_only_after_valid_reads(read):
+    async def program(kv):
+        async def check(t):
+            value = (await read(t)).text
+            t.put("other", "discarded")
+            if value == "old":
+                await kv.put("k", "new")
+            raise ValueError(value)
+
+        await kv.put("k", "old")
+        with pytest.raises(ValueError, match="new"):
+            await kv.run_transaction(check)
+        assert await kv.get("other") is None
+        await kv.put("k", "old")
+        with pytest.raises(Conflict) as conflict:
+            await kv.run_transaction(check, attempts_max=1)
+        assert str(conflict.value.__cause__) == "old"
+        await kv.put("k", "old")
+        for value, notes in (("old", 1), ("new", 0)):
+            with pytest.raises(ValueError, match=value) as raised:
+                async with kv.transaction() as t:
+                    await check(t)
+            assert len(getattr(raised.value, "__notes__", ())) == notes
+
+    run_client(program)
+
+
+def test_bound_that_a_stale_read_exceeds_is_not_reported():
+    async def program(kv):
+        async def pay(t):
+            price = int((await t.get("price")).value)
+            if price > 5:
+                await kv.put("price", "5")
+            t.put("price", "0")
+            t.increment("{elsewhere}", price, maximum=5)
+
+        assert await kv.partition_of("price") != await kv.partition_of("{elsewhere}")
+        await kv.put("price", "9")
+        await kv.run_transaction(pay)
+        await kv.put("price", "1")
+        with pytest.raises(OutOfBounds):
+            await kv.run_transaction(pay)
+
+    run_client(program)
+
+
+def test_exception_under_constant_writes_propagates():
+    async def program(kv):
+        async def fail(t):
+            for key in KEYS:
+                await t.get(key)
+            raise KeyError
+
+        over = asyncio.Event()
+        writers = [asyncio.create_task(write_until(over, kv)) for _ in range(4)]
+        with pytest.raises(KeyError):
+            await kv.run_transaction(fail, attempts_max=8)
+        over.set()
+        await asyncio.gather(*writers)
+
+    run_client(program)
+
+
+def test_impossible_validation_is_chained_to_the_exception():
+    async def program(kv):
+        async def fail_late(t):
+            await t.get("k")
+            await asyncio.sleep(2)
+            raise KeyError
+
+        with pytest.raises(DeadlineExceeded) as raised:
+            await kv.run_transaction(fail_late, timeout=1)
+        assert isinstance(raised.value.__cause__, KeyError)
+
+    run_client(program)
+
+
+def test_conflict_of_a_block_names_run_transaction():
+    async def program(kv):
+        async def block():
+            async with kv.transaction() as t:
+                await t.get("k")
+                await kv.put("k", "1")
+
+        with pytest.raises(Conflict, match="run_transaction"):
+            await block()
+
+    run_client(program)
