@@ -20,7 +20,7 @@ from kvorum_server.clients.watch_streams import frames_of
 from kvorum_server.config import Config
 from kvorum_server.events import Watched
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
+from kvorum_server.kv.watches.watch import GroupWatch, GroupWatches, WatchFilter
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry
 

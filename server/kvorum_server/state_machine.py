@@ -177,7 +177,7 @@ class StateMachine(Protocol):
     """Whether the last applied entry requests a hash of the resulting state."""
 
     unfinished: Sequence[Submission]
-    """The rest of the last applied entry (see ``kv/sweep.py``). Until ``continue_entry`` has
+    """The rest of the last applied entry (``kv/commands/sweep.py``). Until ``continue_entry`` has
     emptied it, the state must not be read.
     """
 

@@ -14,7 +14,7 @@ value in brackets.
 """
 
 from kvorum_proto.kv_pb2 import WatchEvent, WatchEvents
-from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
+from kvorum_server.kv.watches.watch import GroupWatch, GroupWatches, WatchFilter
 from tests.scripts.kv_runner import Runner, is_option, raw, text
 
 PLENTY = 1_000_000

@@ -29,7 +29,7 @@ from kvorum_proto.levels import BACKUP_TIMES_LEVEL, LEASE_OWNERS_LEVEL
 from kvorum_proto.wire.backup_file import checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
-from kvorum_server.kv.group_view import GroupView, Slice, slices
+from kvorum_server.kv.versions.group_view import GroupView, Slice, slices
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.context import ServicerContext

@@ -15,7 +15,7 @@ from kvorum_server.config import Config
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.gateway.subscription import EventBatch, EventEncoder, Subscriber, Subscription
-from kvorum_server.kv.watch import JOINED_BYTES_MAX
+from kvorum_server.kv.watches.watch import JOINED_BYTES_MAX
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES
 from kvorum_server.transport.status import Status
 

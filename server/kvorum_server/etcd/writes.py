@@ -11,7 +11,7 @@ from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.selection import Selection
 from kvorum_server.etcd.spans import Span, overlay
 from kvorum_server.gateway.statuses import KEY_NOT_FOUND, TOO_MANY_OPERATIONS
-from kvorum_server.kv.admission import TXN_TOTAL_FACTOR
+from kvorum_server.kv.commands.admission import TXN_TOTAL_FACTOR
 from kvorum_server.transport.status import Status
 
 RELATIONS: Final[dict[int, "wire.Compare.Relation"]] = {

@@ -13,9 +13,9 @@ from kvorum._operations import RESERVED, TXN_DEPTH_MAX, as_key
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.config import Config
-from kvorum_server.kv.admission import count_txn
+from kvorum_server.kv.commands.admission import count_txn
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.request_ids import DIGEST_BYTES
+from kvorum_server.kv.sessions.request_ids import DIGEST_BYTES
 
 M = TypeVar("M", bound=Message)
 

@@ -42,32 +42,32 @@ from kvorum_proto.levels import (
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_proto.wire.transaction_ids import TICKET_BYTES
 from kvorum_server.config import Config
-from kvorum_server.kv.admission import Admission
-from kvorum_server.kv.cache import RowCache
-from kvorum_server.kv.changes import Changes
-from kvorum_server.kv.compaction import Cleaner, Retention
-from kvorum_server.kv.delete_pacing import DeletePacing
-from kvorum_server.kv.footprint import PLAIN_WRITES, footprint_of_write
-from kvorum_server.kv.history import History
-from kvorum_server.kv.lease import (
+from kvorum_server.kv.commands.admission import Admission
+from kvorum_server.kv.commands.delete_pacing import DeletePacing
+from kvorum_server.kv.commands.locks import LockTable, locked, yielded
+from kvorum_server.kv.commands.operations import Operations, check_revision, compacted
+from kvorum_server.kv.commands.sweep import DELETE_STEP_BYTES, Sweep, sweep_keys_max
+from kvorum_server.kv.commands.txn import TxnExecution
+from kvorum_server.kv.prefetch import Prefetcher
+from kvorum_server.kv.queries import Queries
+from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.sessions.lease import (
     TIMESTAMP_INTERVAL_MS,
     LeaseTable,
     id_offset_of,
     timestamp_command,
 )
-from kvorum_server.kv.locks import LockTable, locked, yielded
-from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
-from kvorum_server.kv.operations import Operations, check_revision, compacted
-from kvorum_server.kv.prefetch import Prefetcher
-from kvorum_server.kv.queries import Queries
-from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.renewal_forecast import RenewalForecast
-from kvorum_server.kv.request_ids import RequestIds
-from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.session import EXPIRED, SessionTable
-from kvorum_server.kv.sweep import DELETE_STEP_BYTES, Sweep, sweep_keys_max
-from kvorum_server.kv.transaction import Transactions
-from kvorum_server.kv.txn import TxnExecution
+from kvorum_server.kv.sessions.renewal_forecast import RenewalForecast
+from kvorum_server.kv.sessions.request_ids import RequestIds
+from kvorum_server.kv.sessions.session import EXPIRED, SessionTable
+from kvorum_server.kv.transactions.footprint import PLAIN_WRITES, footprint_of_write
+from kvorum_server.kv.transactions.transaction import Transactions
+from kvorum_server.kv.versions.cache import RowCache
+from kvorum_server.kv.versions.compaction import Cleaner, Retention
+from kvorum_server.kv.versions.history import History
+from kvorum_server.kv.versions.mvcc import FIRST_REVISION, Versions
+from kvorum_server.kv.versions.scan import Budget
+from kvorum_server.kv.watches.changes import Changes
 from kvorum_server.state_machine import (
     HASH_FORMAT,
     DeferredRequest,

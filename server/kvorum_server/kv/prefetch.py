@@ -22,15 +22,20 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.cache import RowCache
-from kvorum_server.kv.large_values import SUMMARY_BYTES
-from kvorum_server.kv.lease import LeaseTable
-from kvorum_server.kv.mvcc import Versions
-from kvorum_server.kv.prefetched_rows import HEAD, ROW, VALUE, PrefetchedRows, is_old_large
+from kvorum_server.kv.commands.sweep import (
+    DELETE_STEP_BYTES,
+    OLD_BYTES_MAX,
+    key_weight,
+    sweep_keys_max,
+)
+from kvorum_server.kv.commands.txn import holds_for, target_of
 from kvorum_server.kv.rows import EVENT_KEY, POINTER, REVISION, REVISION_MAX, HistoryKind
-from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.sweep import DELETE_STEP_BYTES, OLD_BYTES_MAX, key_weight, sweep_keys_max
-from kvorum_server.kv.txn import holds_for, target_of
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.cache import RowCache
+from kvorum_server.kv.versions.large_values import SUMMARY_BYTES
+from kvorum_server.kv.versions.mvcc import Versions
+from kvorum_server.kv.versions.prefetched_rows import HEAD, ROW, VALUE, PrefetchedRows, is_old_large
+from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
     Table,

@@ -23,17 +23,17 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
-from kvorum_server.kv.compaction import Cleaner
-from kvorum_server.kv.footprint import footprint_of_range
-from kvorum_server.kv.history import History
-from kvorum_server.kv.lease import LeaseState, LeaseTable
-from kvorum_server.kv.locks import NOW, locked
-from kvorum_server.kv.mvcc import Versions, fill_item
-from kvorum_server.kv.operations import check_revision
+from kvorum_server.kv.commands.locks import NOW, locked
+from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection, check_token
-from kvorum_server.kv.scan import Budget, Marks, Page, RangeScan, range_rows
+from kvorum_server.kv.sessions.lease import LeaseState, LeaseTable
 from kvorum_server.kv.timeline_queries import TimelineQueries
-from kvorum_server.kv.transaction import Transactions
+from kvorum_server.kv.transactions.footprint import footprint_of_range
+from kvorum_server.kv.transactions.transaction import Transactions
+from kvorum_server.kv.versions.compaction import Cleaner
+from kvorum_server.kv.versions.history import History
+from kvorum_server.kv.versions.mvcc import Versions, fill_item
+from kvorum_server.kv.versions.scan import Budget, Marks, Page, RangeScan, range_rows
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import Table, table_range

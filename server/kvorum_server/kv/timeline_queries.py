@@ -14,12 +14,12 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 from kvorum_server.config import Config
-from kvorum_server.kv.locks import TO_THE_END
-from kvorum_server.kv.mvcc import Versions, fill_item
+from kvorum_server.kv.commands.locks import TO_THE_END
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import EVENT_KEY, REVISION_MAX, events, mod_revision
-from kvorum_server.kv.scan import READ_ROWS, Budget
-from kvorum_server.kv.timeline import STEP_US_MAX, trailer_of
+from kvorum_server.kv.versions.mvcc import Versions, fill_item
+from kvorum_server.kv.versions.scan import READ_ROWS, Budget
+from kvorum_server.kv.versions.timeline import STEP_US_MAX, trailer_of
 from kvorum_server.storage.engine import ROW_BYTES, Engine
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_end, table_prefix
 

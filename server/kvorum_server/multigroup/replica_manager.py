@@ -39,8 +39,8 @@ from kvorum_server.events import (
     TransferRequested,
     WatchesRequested,
 )
-from kvorum_server.kv.group_view import GroupView
-from kvorum_server.kv.lease import timestamp_command
+from kvorum_server.kv.sessions.lease import timestamp_command
+from kvorum_server.kv.versions.group_view import GroupView
 from kvorum_server.multigroup.access import Access
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.cluster_view import ClusterView

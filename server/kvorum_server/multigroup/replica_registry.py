@@ -20,8 +20,8 @@ from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS, ConsensusCore
 from kvorum_server.consensus.ready import Randomness
-from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.versions.cache import RowCache
 from kvorum_server.placement.bootstrap import with_cluster_settings
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.replica.outbox import Outbox

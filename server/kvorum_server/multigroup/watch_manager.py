@@ -26,10 +26,10 @@ from kvorum_server.auth.tokens import Identity
 from kvorum_server.auth.user_limits import exceeded_limit
 from kvorum_server.config import Config
 from kvorum_server.events import WatchesRequested
-from kvorum_server.kv.changes import Changes, Position
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.watch import GroupWatch, GroupWatches, WatchFilter
-from kvorum_server.kv.watch_index import KEY_SPACE_END
+from kvorum_server.kv.watches.changes import Changes, Position
+from kvorum_server.kv.watches.watch import GroupWatch, GroupWatches, WatchFilter
+from kvorum_server.kv.watches.watch_index import KEY_SPACE_END
 from kvorum_server.multigroup.access import Access
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.types import GroupId

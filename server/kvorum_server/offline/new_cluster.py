@@ -29,8 +29,8 @@ from kvorum_proto.levels import FEATURE_LEVEL, INITIAL_LEVEL
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
-from kvorum_server.kv.group_view import revision_after
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
 from kvorum_server.offline.stopped_node import stopped_node, write_records

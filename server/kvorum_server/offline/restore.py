@@ -30,7 +30,7 @@ from kvorum_proto.wire.backup_file import (
 from kvorum_server.config import MIB, Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.initial_cluster import InitialCluster
-from kvorum_server.kv.group_view import COUNTER_MAX, REVISION_BUMP_DEFAULT
+from kvorum_server.kv.versions.group_view import COUNTER_MAX, REVISION_BUMP_DEFAULT
 from kvorum_server.offline import ToolOptions, path_of, report_error
 from kvorum_server.offline.loading import BackupLoader, Report, RestoredGroup, RestoreError
 from kvorum_server.placement.bootstrap import (
@@ -277,7 +277,7 @@ def _write_log(
     """Create the write-ahead log of a restored node in `path`.
 
     Each partition is an installed snapshot, at an index that the old cluster never reached (see
-    ``kv/group_view.py``). The catalog is built from `bootstrap`, as in any new cluster.
+    ``kv/versions/group_view.py``). The catalog is built from `bootstrap`, as in any new cluster.
     """
     records: list[Record] = [BootstrapRecord(bootstrap.SerializeToString(deterministic=True))]
     for group, restored in groups.items():

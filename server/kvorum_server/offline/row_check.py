@@ -34,15 +34,6 @@ from kvorum_proto.command_pb2 import (
     TokenRenewal,
     User,
 )
-from kvorum_server.kv.large_values import (
-    SUMMARY_BYTES,
-    is_reference,
-    large_key,
-    value_bytes,
-    value_row_key,
-)
-from kvorum_server.kv.mvcc import lease_of
-from kvorum_server.kv.request_ids import DIGEST_BYTES
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
     DECIDED_ROW,
@@ -67,7 +58,16 @@ from kvorum_server.kv.rows import (
     events_end,
     mod_revision,
 )
-from kvorum_server.kv.session import POSITION_BITS
+from kvorum_server.kv.sessions.request_ids import DIGEST_BYTES
+from kvorum_server.kv.sessions.session import POSITION_BITS
+from kvorum_server.kv.versions.large_values import (
+    SUMMARY_BYTES,
+    is_reference,
+    large_key,
+    value_bytes,
+    value_row_key,
+)
+from kvorum_server.kv.versions.mvcc import lease_of
 from kvorum_server.offline.report import Findings
 from kvorum_server.storage.data_directory import STATE_DIRECTORY
 from kvorum_server.storage.engine import Engine, space_prefix

@@ -39,9 +39,9 @@ from kvorum_proto.levels import (
 )
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
-from kvorum_server.kv.admission import check_command_lengths
-from kvorum_server.kv.locks import locked
-from kvorum_server.kv.sweep import OLD_BYTES_MAX
+from kvorum_server.kv.commands.admission import check_command_lengths
+from kvorum_server.kv.commands.locks import locked
+from kvorum_server.kv.commands.sweep import OLD_BYTES_MAX
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.rows import is_single_key
 

@@ -23,7 +23,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRejection, Ready
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.renewal_forecast import RenewalForecast
+from kvorum_server.kv.sessions.renewal_forecast import RenewalForecast
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.replica.requests import Requests

@@ -30,8 +30,8 @@ from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Abandoned, Proposed, Queried
-from kvorum_server.kv.admission import check_query_lengths
-from kvorum_server.kv.timeline import time_prefix
+from kvorum_server.kv.commands.admission import check_query_lengths
+from kvorum_server.kv.versions.timeline import time_prefix
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import (
     Admitted,

@@ -25,7 +25,7 @@ ROWS_FORMAT: Final = 4
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
 
 SWEEP: Final = b"sweep"
-"""The key suffix of the row that lists the rest of a large delete (see ``kv/sweep.py``)."""
+"""The key suffix of the row that lists the rest of a large delete (``kv/commands/sweep.py``)."""
 
 CLEARED: Final = b"cleared"
 """The key suffix of the cleanup cursor. Each replica deletes compacted history at its own pace, so

@@ -32,10 +32,10 @@ from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Get, Item, Query, Result
 from kvorum_proto.kv_pb2 import WatchEvent
 from kvorum_server.config import Config
-from kvorum_server.kv.large_values import with_value
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.kv.rows import events
+from kvorum_server.kv.versions.large_values import with_value
+from kvorum_server.kv.versions.mvcc import fill_item
 from kvorum_server.state_machine import MachineStatus
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.memory import MemoryEngine

@@ -13,7 +13,7 @@ import pytest
 
 from kvorum_proto import command_pb2
 from kvorum_server.config import Config
-from kvorum_server.kv.operations import Operations
+from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.state_machine import MachineStatus
 from kvorum_server.types import Entry, EntryKind
 from tests.simulator.checks.checkers import Violation
@@ -198,8 +198,10 @@ def test_reexecuted_duplicate_is_detected(monkeypatch: pytest.MonkeyPatch) -> No
     """The test injects a bug: sessions store no results, so a retried command runs again."""
     recording = two_writes()
     recording.commit(Put(A, b"1"), 1)
-    monkeypatch.setattr("kvorum_server.kv.session.SessionTable.check_sequence", lambda *_: None)
-    monkeypatch.setattr("kvorum_server.kv.session.Session.keep", lambda *_: None)
+    monkeypatch.setattr(
+        "kvorum_server.kv.sessions.session.SessionTable.check_sequence", lambda *_: None
+    )
+    monkeypatch.setattr("kvorum_server.kv.sessions.session.Session.keep", lambda *_: None)
     with pytest.raises(Violation, match="a duplicate command got a different result"):
         recording.check()
 

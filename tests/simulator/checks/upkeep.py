@@ -6,9 +6,9 @@ leases and transactions in the leader's storage engine. They do not trust the in
 with which the leader schedules this work.
 """
 
-from kvorum_server.kv.compaction import SLACK
-from kvorum_server.kv.decisions import FORGET_STEP_MS
 from kvorum_server.kv.rows import DECIDED_KEY, DECIDED_ROW, LEASE_ROW
+from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
+from kvorum_server.kv.versions.compaction import SLACK
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from tests.simulator.checks.checkers import require
 

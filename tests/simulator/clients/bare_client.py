@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from kvorum_proto import command_pb2, kv_pb2
-from kvorum_server.kv.request_ids import COMMANDS
+from kvorum_server.kv.sessions.request_ids import COMMANDS
 from tests.simulator.checks.linearizability import NEVER, Call
 from tests.simulator.checks.operations import Get, Operation, Outcome, Scan
 from tests.simulator.checks.traits import revision_of

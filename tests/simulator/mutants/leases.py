@@ -7,8 +7,8 @@ import pytest
 from kvorum_proto.command_pb2 import LeaseExpire, Result, Submission
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.leader import Leader
-from kvorum_server.kv.operations import Operations
-from kvorum_server.kv.scan import Budget
+from kvorum_server.kv.commands.operations import Operations
+from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.replica.requests import Requests
 
 END_OF_TIME = 1 << 62

@@ -1,9 +1,9 @@
 """Mutants that keep every result correct but starve a request or maintenance task under load."""
 
 from kvorum._transactions import global_read_lock, retries
-from kvorum_server.kv.intents import Intents
-from kvorum_server.kv.lock_queue import LockQueue
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.transactions.intents import Intents
+from kvorum_server.kv.transactions.lock_queue import LockQueue
 from kvorum_server.multigroup import group_requests
 from kvorum_server.replica.requests import Requests
 

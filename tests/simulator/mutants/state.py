@@ -11,8 +11,8 @@ import pytest
 
 from kvorum_server.consensus.ready import Ready
 from kvorum_server.events import Effects
-from kvorum_server.kv.request_ids import RequestIds
-from kvorum_server.kv.session import STALE, Session, SessionTable
+from kvorum_server.kv.sessions.request_ids import RequestIds
+from kvorum_server.kv.sessions.session import STALE, Session, SessionTable
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node import limits

@@ -22,12 +22,12 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
-from kvorum_server.kv.locks import LockTable
+from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.commands.txn import TxnExecution as Txn
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.transaction import Transactions
-from kvorum_server.kv.txn import TxnExecution as Txn
+from kvorum_server.kv.transactions.transaction import Transactions
+from kvorum_server.kv.versions.scan import Budget
 
 
 def leave_scanned_ranges_unlocked(patch: pytest.MonkeyPatch) -> None:

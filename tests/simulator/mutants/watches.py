@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from kvorum_server.kv.changes import Change, Changes, Position
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.watch import GroupWatches, WatchGroup
+from kvorum_server.kv.watches.changes import Change, Changes, Position
+from kvorum_server.kv.watches.watch import GroupWatches, WatchGroup
 from kvorum_server.multigroup.watch_manager import WatchManager
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import GroupId

@@ -39,7 +39,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.config import Config
-from kvorum_server.kv.decisions import FORGET_STEP_MS
+from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.test_transaction import puts, run_group_requests
 

@@ -14,7 +14,7 @@ from kvorum_server.auth.user_limits import ADMIN_SHARE
 from kvorum_server.clients.client_streams import ClientStreams, TooManyStreams
 from kvorum_server.events import Disconnected, Proposed, WatchesRequested
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.owners import Owners
+from kvorum_server.kv.sessions.owners import Owners
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.multigroup.removed_users import COMMANDS_MAX, release_removed_users
 from kvorum_server.storage.memory import MemoryEngine

@@ -19,7 +19,7 @@ from kvorum_proto.wire.backup_file import ItemsBlock, LeasesBlock, checksum_of
 from kvorum_server.clients import backup_service
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.config import Config
-from kvorum_server.kv.group_view import GroupView
+from kvorum_server.kv.versions.group_view import GroupView
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.status import Status

@@ -27,13 +27,13 @@ from kvorum_proto.command_pb2 import (
     TransactionOutcome,
     TransactionPart,
 )
-from kvorum_server.kv.decisions import Decisions
-from kvorum_server.kv.lock_queue import LockQueue
-from kvorum_server.kv.locks import LockTable
-from kvorum_server.kv.operations import Operations
-from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.three_phase import InDoubt, Phases
-from kvorum_server.kv.transaction import Prepared, Transactions
+from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.commands.operations import Operations
+from kvorum_server.kv.transactions.decisions import Decisions
+from kvorum_server.kv.transactions.lock_queue import LockQueue
+from kvorum_server.kv.transactions.three_phase import InDoubt, Phases
+from kvorum_server.kv.transactions.transaction import Prepared, Transactions
+from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.state_machine import DeferredRequest
 
 Patch = pytest.MonkeyPatch

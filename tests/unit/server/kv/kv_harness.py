@@ -12,7 +12,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.timeline import time_prefix
+from kvorum_server.kv.versions.timeline import time_prefix
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind

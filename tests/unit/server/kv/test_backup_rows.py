@@ -20,7 +20,8 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, ItemsBlock, LeasesBlock
 from kvorum_server.config import Config
-from kvorum_server.kv.group_view import (
+from kvorum_server.kv.sessions.session import POSITION_BITS
+from kvorum_server.kv.versions.group_view import (
     GroupView,
     items_error,
     restored_items,
@@ -28,7 +29,6 @@ from kvorum_server.kv.group_view import (
     restored_meta,
     slices,
 )
-from kvorum_server.kv.session import POSITION_BITS
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, MetaRow
 from tests.unit.server.kv.kv_harness import SPACE, Harness

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from kvorum_server.kv.cache import ROW_OVERHEAD_BYTES, RowCache
+from kvorum_server.kv.versions.cache import ROW_OVERHEAD_BYTES, RowCache
 
 NOT_CACHED = b"not cached"
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode, Query, Range, Result, Submission
 from kvorum_server.config import Config
-from kvorum_server.kv.counts import RANGES_MAX, Counts
+from kvorum_server.kv.versions.counts import RANGES_MAX, Counts
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.test_large_values import CountingEngine
 

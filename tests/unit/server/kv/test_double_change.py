@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_proto.command_pb2 import Delete, Operation, Put, Submission, Txn
-from kvorum_server.kv.mvcc import value_of
+from kvorum_server.kv.versions.mvcc import value_of
 from tests.unit.server.kv.kv_harness import Harness
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.kv.footprint import (
+from kvorum_server.kv.transactions.footprint import (
     footprint_of_part,
     footprint_of_range,
     footprint_of_write,

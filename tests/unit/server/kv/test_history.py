@@ -8,7 +8,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import Delete, Put, Range, Submission
 from kvorum_server.config import Config
-from kvorum_server.kv.history import WALKED_MAX, History
+from kvorum_server.kv.versions.history import WALKED_MAX, History
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rocksdb import RocksEngine

@@ -12,9 +12,9 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.intents import Intents
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.scan import Budget
+from kvorum_server.kv.transactions.intents import Intents
+from kvorum_server.kv.versions.scan import Budget
 from tests.unit.server.kv.kv_harness import Harness
 
 

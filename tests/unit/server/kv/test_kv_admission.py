@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
-from kvorum_server.kv.admission import Admission
+from kvorum_server.kv.commands.admission import Admission
 
 CONFIG = Config(
     key_bytes_max=8,

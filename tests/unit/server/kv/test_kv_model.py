@@ -34,8 +34,8 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.large_values import is_reference
 from kvorum_server.kv.rows import EVENT_KEY
+from kvorum_server.kv.versions.large_values import is_reference
 from kvorum_server.storage.rows import PREFIX_BYTES, Table
 from tests.kit.kv_model import Model
 from tests.kit.kv_model_state import keys_of

@@ -4,9 +4,9 @@ import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.config import Config
-from kvorum_server.kv.lease import HEAP_POPS_MAX, HEAP_SLACK, LeaseTable
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID
+from kvorum_server.kv.sessions.lease import HEAP_POPS_MAX, HEAP_SLACK, LeaseTable
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import DamagedRows, escape, table_prefix

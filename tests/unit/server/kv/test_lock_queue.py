@@ -7,7 +7,7 @@ from kvorum_proto.command_pb2 import COMMITTED, CONFLICT, LIMIT_EXCEEDED, LOCKED
 from kvorum_proto.levels import RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import Config
-from kvorum_server.kv.lock_queue import ENTRIES_MAX, WAIT_MS_MIN, WRITE_DELAY_MS_MAX
+from kvorum_server.kv.transactions.lock_queue import ENTRIES_MAX, WAIT_MS_MIN, WRITE_DELAY_MS_MAX
 from kvorum_server.replica.batching import admit
 from tests.unit.server.kv.kv_harness import Harness
 

@@ -12,7 +12,7 @@ from kvorum_proto.command_pb2 import (
     RangeRead,
     TransactionPart,
 )
-from kvorum_server.kv.locks import TO_THE_END, LockTable, is_in_range
+from kvorum_server.kv.commands.locks import TO_THE_END, LockTable, is_in_range
 
 KEYS = [b"a", b"b", b"c", b"d"]
 RANGES = [

@@ -23,11 +23,11 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import COMPLETE_GETS_LEVEL
 from kvorum_server.config import Config
+from kvorum_server.kv.commands.operations import INTEGER_MAX, INTEGER_MIN
+from kvorum_server.kv.commands.txn import Path
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.operations import INTEGER_MAX, INTEGER_MIN
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.txn import Path
+from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.state_machine import CATALOG_COMMANDS
 from kvorum_server.storage.errors import NewerFormat
 from kvorum_server.storage.memory import MemoryEngine

@@ -16,10 +16,10 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.history import History
-from kvorum_server.kv.lease import LeaseTable
-from kvorum_server.kv.mvcc import Versions, lease_of, value_of
 from kvorum_server.kv.rows import CHUNK_BYTES, HistoryKind, events, is_tombstone, mod_revision
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.history import History
+from kvorum_server.kv.versions.mvcc import Versions, lease_of, value_of
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import DamagedRows, Table, table_end, table_prefix

@@ -6,8 +6,8 @@ import random
 import pytest
 
 from kvorum_proto.command_pb2 import Result, Submission
-from kvorum_server.kv.renewal_forecast import RenewalForecast
-from kvorum_server.kv.session import POSITION_BITS
+from kvorum_server.kv.sessions.renewal_forecast import RenewalForecast
+from kvorum_server.kv.sessions.session import POSITION_BITS
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put
 

@@ -17,8 +17,9 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv import changes, sweep
-from kvorum_server.kv.group_view import GroupView
+from kvorum_server.kv.commands import sweep
+from kvorum_server.kv.versions.group_view import GroupView
+from kvorum_server.kv.watches import changes
 from kvorum_server.replica.batching import Admitted, Batcher
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 

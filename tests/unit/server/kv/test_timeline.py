@@ -22,8 +22,8 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.timeline import trailer_of
 from kvorum_server.kv.timeline_queries import CURSOR
+from kvorum_server.kv.versions.timeline import trailer_of
 from kvorum_server.storage.rows import Table
 from tests.unit.server.kv.kv_harness import Harness
 

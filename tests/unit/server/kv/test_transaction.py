@@ -28,8 +28,8 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
 )
 from kvorum_server.config import Config
-from kvorum_server.kv.decisions import FORGET_STEP_MS
-from kvorum_server.kv.lock_queue import WAIT_MS_MIN
+from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
+from kvorum_server.kv.transactions.lock_queue import WAIT_MS_MIN
 from tests.unit.server.kv.kv_harness import Harness
 
 PRIMARY, OTHER = 1, 2

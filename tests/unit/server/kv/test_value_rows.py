@@ -18,8 +18,8 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.backup_file import BackupItem, encode_item
 from kvorum_server.config import Config
-from kvorum_server.kv.group_view import GroupView, restored_items, restored_meta
-from kvorum_server.kv.mvcc import value_of
+from kvorum_server.kv.versions.group_view import GroupView, restored_items, restored_meta
+from kvorum_server.kv.versions.mvcc import value_of
 from kvorum_server.replica.state_hash import shared_rows
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import MetaRow, Table

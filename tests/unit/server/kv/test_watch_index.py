@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum_server.kv.watch_index import KEY_SPACE_END, WatchIndex
+from kvorum_server.kv.watches.watch_index import KEY_SPACE_END, WatchIndex
 
 
 @dataclass(frozen=True, eq=False)

@@ -6,8 +6,8 @@ position among its watches.
 
 import pytest
 
-from kvorum_server.kv.changes import Position
-from kvorum_server.kv.watch import GroupWatch, WatchFilter, WatchGroup
+from kvorum_server.kv.watches.changes import Position
+from kvorum_server.kv.watches.watch import GroupWatch, WatchFilter, WatchGroup
 from kvorum_server.multigroup.watch_manager import ConnectionWatches
 from tests.unit.server.multigroup.manager_setup import GROUP
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import Stopping, Ticked
-from kvorum_server.kv.lease import TIMESTAMP_INTERVAL_MS
+from kvorum_server.kv.sessions.lease import TIMESTAMP_INTERVAL_MS
 from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put, trio
 
 HOUR_MS = 3_600_000

@@ -17,7 +17,7 @@ from kvorum_server.events import (
 )
 from kvorum_server.gateway.subscription import has_current_replica, has_leader_contact
 from kvorum_server.kv.machine import KvMachine
-from kvorum_server.kv.watch import EFFORT_BYTES
+from kvorum_server.kv.watches.watch import EFFORT_BYTES
 from kvorum_server.replica.outbox import WATCH_EVENTS_PER_COMMAND, Outbox
 from kvorum_server.types import AppendResponse, Committed
 from tests.unit.server.kv.watch_harness import WatchedMachine, alone, keys

@@ -7,7 +7,6 @@ Each function reads a healthy replica and returns the rows to write (None delete
 from collections.abc import Callable
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.kv.large_values import SUMMARY_BYTES
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
     DECIDED_ROW,
@@ -22,6 +21,7 @@ from kvorum_server.kv.rows import (
     VERSION,
     HistoryKind,
 )
+from kvorum_server.kv.versions.large_values import SUMMARY_BYTES
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import MetaRow, Table, escape, table_prefix
 from tests.unit.server.multigroup.manager_setup import GROUP

@@ -27,8 +27,8 @@ from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server import offline
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster
-from kvorum_server.kv.group_view import REVISION_BUMP_DEFAULT, slices
-from kvorum_server.kv.lease import LeaseTable
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.group_view import REVISION_BUMP_DEFAULT, slices
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.offline.loading import RestoreError
 from kvorum_server.offline.restore import (

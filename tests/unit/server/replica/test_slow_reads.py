@@ -7,8 +7,8 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.events import RowsRead, StateCheckRequested, WatchesRequested
-from kvorum_server.kv.group_view import slices
-from kvorum_server.kv.prefetched_rows import ROUND_KEYS
+from kvorum_server.kv.versions.group_view import slices
+from kvorum_server.kv.versions.prefetched_rows import ROUND_KEYS
 from kvorum_server.replica.read_ahead import ReadAhead
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.storage.time_slice import TimeSlice

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from kvorum_proto.backup_pb2 import BackupGroup
 from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, encode_lease
-from kvorum_server.kv.large_values import (
+from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
+from kvorum_server.kv.versions.large_values import (
     LARGE_VERSION_BYTES,
     REFERENCE_CHUNK,
     SUMMARY_BYTES,
@@ -22,8 +23,7 @@ from kvorum_server.kv.large_values import (
     value_row_key,
     with_value,
 )
-from kvorum_server.kv.mvcc import FIRST_REVISION
-from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
+from kvorum_server.kv.versions.mvcc import FIRST_REVISION
 from kvorum_server.storage.engine import EngineSnapshot
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,

@@ -33,9 +33,9 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.levels import FORGOTTEN_OUTCOME_LEVEL
 from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.config import Config
-from kvorum_server.kv.lock_queue import LockQueue
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import PARTICIPANT
+from kvorum_server.kv.transactions.lock_queue import LockQueue
 from kvorum_server.state_machine import DeferredRequest
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix

@@ -40,14 +40,14 @@ from kvorum_proto.command_pb2 import ErrorCode, Reserve, Result, Submission, Tra
 from kvorum_proto.levels import RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import RESERVATION_MS_MAX, ticket_of
 from kvorum_server.config import MIB, Config
-from kvorum_server.kv.footprint import (
+from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.transactions.footprint import (
     PLAIN_WRITES,
     Footprint,
     footprint_of_command,
     footprint_of_part,
 )
-from kvorum_server.kv.locks import LockTable
-from kvorum_server.kv.rejection import Rejection
 
 WAIT_MS_MIN, WAIT_MS_MAX = 500, 3000
 """The lower and upper bound (ms) on the timeout of a blocked request in the lock queue.

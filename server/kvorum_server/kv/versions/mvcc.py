@@ -13,21 +13,6 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range
 from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
-from kvorum_server.kv.cache import RowCache
-from kvorum_server.kv.counts import Counts
-from kvorum_server.kv.history import current_rows
-from kvorum_server.kv.large_values import (
-    LARGE_VERSION_BYTES,
-    REFERENCE_BYTES,
-    REFERENCE_CHUNK,
-    SUMMARY_BYTES,
-    Values,
-    is_reference,
-    large_key,
-    value_row_key,
-    with_value,
-)
-from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.rows import (
     CHUNK_BYTES,
     EVENT,
@@ -44,7 +29,22 @@ from kvorum_server.kv.rows import (
     events_end,
     mod_revision,
 )
-from kvorum_server.kv.timeline import Timeline
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.cache import RowCache
+from kvorum_server.kv.versions.counts import Counts
+from kvorum_server.kv.versions.history import current_rows
+from kvorum_server.kv.versions.large_values import (
+    LARGE_VERSION_BYTES,
+    REFERENCE_BYTES,
+    REFERENCE_CHUNK,
+    SUMMARY_BYTES,
+    Values,
+    is_reference,
+    large_key,
+    value_row_key,
+    with_value,
+)
+from kvorum_server.kv.versions.timeline import Timeline
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (

@@ -11,12 +11,12 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import Compare, ErrorCode, Operation, Result, Txn
 from kvorum_proto.levels import COMPLETE_GETS_LEVEL
-from kvorum_server.kv.mvcc import Versions, value_of
-from kvorum_server.kv.operations import Operations
+from kvorum_server.kv.commands.operations import Operations
+from kvorum_server.kv.commands.sweep import key_weight
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import SUMMARY
-from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.sweep import key_weight
+from kvorum_server.kv.versions.mvcc import Versions, value_of
+from kvorum_server.kv.versions.scan import Budget
 
 _INTEGER_RELATIONS: dict[int, Callable[[int, int], bool]] = {
     Compare.Relation.EQUAL: operator.eq,

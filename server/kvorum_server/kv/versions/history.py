@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from itertools import repeat
 
 from kvorum_proto.command_pb2 import Range
-from kvorum_server.kv.large_values import with_value
 from kvorum_server.kv.rows import (
     EVENT,
     EVENT_KEY,
@@ -22,6 +21,7 @@ from kvorum_server.kv.rows import (
     HistoryKind,
     mod_revision,
 )
+from kvorum_server.kv.versions.large_values import with_value
 from kvorum_server.storage.engine import ROW_BYTES, RowSource
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,

@@ -14,7 +14,6 @@ from typing import Final
 from kvorum_proto.command_pb2 import ErrorCode, UserLimits
 from kvorum_server.auth.user_limits import exceeded_limit
 from kvorum_server.config import Config
-from kvorum_server.kv.owners import Owners
 from kvorum_server.kv.rejection import encoded_error
 from kvorum_server.kv.rows import (
     SESSION_KEY,
@@ -23,6 +22,7 @@ from kvorum_server.kv.rows import (
     encoded_owner,
     owner_in,
 )
+from kvorum_server.kv.sessions.owners import Owners
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 

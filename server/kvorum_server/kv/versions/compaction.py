@@ -13,7 +13,6 @@ C. It does delete the old values that were overwritten or deleted at C.
 from collections import deque
 
 from kvorum_server.config import KIB, Config
-from kvorum_server.kv.large_values import REFERENCE_BYTES, is_reference, value_bytes, value_row_key
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,
@@ -25,6 +24,12 @@ from kvorum_server.kv.rows import (
     events,
     is_tombstone,
     mod_revision,
+)
+from kvorum_server.kv.versions.large_values import (
+    REFERENCE_BYTES,
+    is_reference,
+    value_bytes,
+    value_row_key,
 )
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay

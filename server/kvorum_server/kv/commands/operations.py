@@ -20,14 +20,14 @@ from kvorum_proto.command_pb2 import (
     Range,
     Result,
 )
-from kvorum_server.kv.history import History
-from kvorum_server.kv.large_values import with_value
-from kvorum_server.kv.lease import LeaseTable
-from kvorum_server.kv.locks import LockTable, locked
-from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
+from kvorum_server.kv.commands.locks import LockTable, locked
+from kvorum_server.kv.commands.sweep import Sweep, spend_old_bytes, too_large
 from kvorum_server.kv.rejection import Rejection, duplicate_key
-from kvorum_server.kv.scan import Budget, Page
-from kvorum_server.kv.sweep import Sweep, spend_old_bytes, too_large
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.history import History
+from kvorum_server.kv.versions.large_values import with_value
+from kvorum_server.kv.versions.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
+from kvorum_server.kv.versions.scan import Budget, Page
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,

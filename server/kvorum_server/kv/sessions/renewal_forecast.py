@@ -7,8 +7,8 @@ therefore responds early if no preceding entry can change the result.
 from collections.abc import Sequence
 
 from kvorum_proto.command_pb2 import Operation, Result, Submission
-from kvorum_server.kv.lease import ID_OFFSET_BITS, LeaseTable
-from kvorum_server.kv.session import POSITION_BITS
+from kvorum_server.kv.sessions.lease import ID_OFFSET_BITS, LeaseTable
+from kvorum_server.kv.sessions.session import POSITION_BITS
 
 UNKNOWN = -1
 GENERATED_IDS_MAX = 1 << 32

@@ -8,9 +8,9 @@ any replica.
 from bisect import bisect_right
 from collections.abc import Iterator
 
-from kvorum_server.kv.history import History
-from kvorum_server.kv.mvcc import Versions
 from kvorum_server.kv.rows import EVENT_KEY, REVISION, events, mod_revision
+from kvorum_server.kv.versions.history import History
+from kvorum_server.kv.versions.mvcc import Versions
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import CLEARED, Table, escape, table_end, table_prefix
 from kvorum_server.storage.time_slice import TimeSlice

@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import SKIP_UNSETTLED_LEVEL
 from kvorum_server.kv.rows import DECIDED_KEY, DECIDED_ROW, PARTICIPANT
-from kvorum_server.kv.scan import Budget
+from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.state_machine import DeferredRequest
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix

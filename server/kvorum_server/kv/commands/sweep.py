@@ -14,14 +14,14 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import CommandBatch, DeleteRange, ErrorCode, Range, Submission
 from kvorum_server.config import MIB, Config
-from kvorum_server.kv.history import current_rows
-from kvorum_server.kv.large_values import LARGE_VERSION_BYTES, SUMMARY_BYTES
-from kvorum_server.kv.lease import LeaseTable
-from kvorum_server.kv.locks import LockTable, is_in_range
-from kvorum_server.kv.mvcc import Versions
+from kvorum_server.kv.commands.locks import LockTable, is_in_range
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import VERSION
-from kvorum_server.kv.scan import Budget
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.history import current_rows
+from kvorum_server.kv.versions.large_values import LARGE_VERSION_BYTES, SUMMARY_BYTES
+from kvorum_server.kv.versions.mvcc import Versions
+from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,

@@ -15,9 +15,9 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range, Result
 from kvorum_server.config import Config
-from kvorum_server.kv.history import History, current_rows
-from kvorum_server.kv.large_values import Values
-from kvorum_server.kv.mvcc import fill_item
+from kvorum_server.kv.versions.history import History, current_rows
+from kvorum_server.kv.versions.large_values import Values
+from kvorum_server.kv.versions.mvcc import fill_item
 from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
 from kvorum_server.storage.rows import PREFIX_BYTES, unescape
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice

@@ -14,8 +14,8 @@ A reference followed by its value is a complete version. That form exists only i
 
 from typing import Final
 
-from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.rows import REVISION, SUMMARY, VERSION, mod_revision
+from kvorum_server.kv.versions.cache import RowCache
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,

@@ -44,17 +44,17 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.levels import FORGOTTEN_OUTCOME_LEVEL, RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.config import Config
-from kvorum_server.kv.decisions import Decisions
-from kvorum_server.kv.intents import Intents
-from kvorum_server.kv.lease import LeaseTable
-from kvorum_server.kv.lock_queue import LockQueue
-from kvorum_server.kv.locks import LockTable, yielded
-from kvorum_server.kv.mvcc import Versions
-from kvorum_server.kv.operations import Operations
+from kvorum_server.kv.commands.locks import LockTable, yielded
+from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import PREPARED_ROW
-from kvorum_server.kv.scan import Budget
-from kvorum_server.kv.three_phase import Phases
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.transactions.decisions import Decisions
+from kvorum_server.kv.transactions.intents import Intents
+from kvorum_server.kv.transactions.lock_queue import LockQueue
+from kvorum_server.kv.transactions.three_phase import Phases
+from kvorum_server.kv.versions.mvcc import Versions
+from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.state_machine import DeferredRequest
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvorum_server.config import MIB
-from kvorum_server.kv.cache import RowCache
-from kvorum_server.kv.large_values import (
+from kvorum_server.kv.versions.cache import RowCache
+from kvorum_server.kv.versions.large_values import (
     LARGE_VERSION_BYTES,
     SUMMARY_BYTES,
     has_value_row,
@@ -16,7 +16,7 @@ from kvorum_server.kv.large_values import (
     value_bytes,
     value_key,
 )
-from kvorum_server.kv.mvcc import NOT_CACHED
+from kvorum_server.kv.versions.mvcc import NOT_CACHED
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import PREFIX_BYTES, Table
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock

@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from kvorum_proto.kv_pb2 import EncodedWatchEvents, WatchEvent
-from kvorum_server.kv.changes import Change, Changes, Position
-from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.kv.rows import REVISION_MAX, is_tombstone
-from kvorum_server.kv.watch_index import WatchIndex
+from kvorum_server.kv.versions.mvcc import fill_item
+from kvorum_server.kv.watches.changes import Change, Changes, Position
+from kvorum_server.kv.watches.watch_index import WatchIndex
 from kvorum_server.storage.time_slice import TimeSlice
 
 NO_POSITION: Position = (REVISION_MAX + 1, 0)

@@ -19,8 +19,8 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_server.config import MIB, Config
-from kvorum_server.kv.compaction import Cleaner
-from kvorum_server.kv.mvcc import Versions
+from kvorum_server.kv.versions.compaction import Cleaner
+from kvorum_server.kv.versions.mvcc import Versions
 
 STEP_BYTES_MIN = MIB
 """Deletes that add less than this never cause a compaction."""

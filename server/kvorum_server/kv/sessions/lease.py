@@ -19,10 +19,10 @@ from typing import NamedTuple
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Submission
 from kvorum_proto.levels import DISTINCT_IDS_LEVEL
 from kvorum_server.config import Config
-from kvorum_server.kv.owners import Owners
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, encoded_owner, owner_in
-from kvorum_server.kv.session import POSITION_BITS
+from kvorum_server.kv.sessions.owners import Owners
+from kvorum_server.kv.sessions.session import POSITION_BITS
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
     DamagedRows,

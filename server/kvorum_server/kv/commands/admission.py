@@ -37,7 +37,7 @@ from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection, check_token, duplicate_key
-from kvorum_server.kv.request_ids import check_request
+from kvorum_server.kv.sessions.request_ids import check_request
 from kvorum_server.state_machine import CATALOG_COMMANDS, SEQUENTIAL_DIGITS
 
 RESERVED = b"\x00"

@@ -1,0 +1,1 @@
+"""The validation and execution of commands within one partition."""

@@ -1,0 +1,1 @@
+"""A partition's part in transactions across partitions."""

@@ -1,0 +1,1 @@
+"""The current and past versions of keys."""
