@@ -35,7 +35,7 @@ PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
 PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 # PYTHONPATH also reaches the processes that the tests start.
 ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
-FLOOD_TESTS   := tests/integration/test_grpc_bounds.py
+FLOOD_TESTS   := tests/integration/capacity/test_grpc_bounds.py
 CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract
 PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak tests/unit docs/examples
 
@@ -194,8 +194,8 @@ compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simu
 
 .PHONY: oldest
 oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows
-	@$(OLDEST_VENV)/bin/pytest --override-ini pythonpath=. tests/integration/test_cli.py \
-	  tests/integration/test_client.py tests/integration/test_compilation.py -k 'not up_'
+	@$(OLDEST_VENV)/bin/pytest --override-ini pythonpath=. tests/integration/cli/test_cli.py \
+	  tests/integration/client/test_client.py tests/integration/cluster/test_compilation.py -k 'not up_'
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing

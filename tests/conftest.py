@@ -47,20 +47,20 @@ Integration tests are not listed here. They are marked if they start their own n
 
 LONGEST_FILES = (
     "tests/simulator/mutants/test_mutants.py",
-    "tests/integration/test_rolling_upgrade.py",
+    "tests/integration/upgrades/test_rolling_upgrade.py",
     "tests/etcd/test_kubernetes.py",
     "tests/etcd/test_patroni.py",
     "tests/etcd/test_mirror.py",
     "tests/chaos/test_chaos.py",
     "tests/chaos/test_pods.py",
-    "tests/integration/test_secure_upgrade.py",
-    "tests/integration/test_moving_partitions.py",
-    "tests/integration/test_faults.py",
-    "tests/integration/test_bench.py",
+    "tests/integration/upgrades/test_secure_upgrade.py",
+    "tests/integration/cluster/test_moving_partitions.py",
+    "tests/integration/cluster/test_faults.py",
+    "tests/integration/cli/test_bench.py",
 )
 """The files that start first, so that no worker finishes long after the others."""
 
-SPLIT_FILES = ("tests/integration/test_rolling_upgrade.py",)
+SPLIT_FILES = ("tests/integration/upgrades/test_rolling_upgrade.py",)
 """The files whose tests may run on different workers."""
 
 MUTANT_SHARES = 3

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.chaos.network import NAMESPACES, batch, command, enter, launcher, remove_namespace, sweep
 from tests.chaos.topology import Topology
-from tests.integration.dns_server import DnsServer
+from tests.integration.support.dns_server import DnsServer
 
 DOMAIN = "test.svc.cluster.local"
 SERVICE = f"kvorum.{DOMAIN}"

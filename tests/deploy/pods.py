@@ -18,7 +18,7 @@ import yaml
 from bench.server_process import until_listening
 from kvorum import TLS, AsyncClient
 from tests.deploy.tools import run
-from tests.integration.dns_server import DnsServer
+from tests.integration.support.dns_server import DnsServer
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Location, NodeProcess, eventually
 
 NAMESPACE = "storage"

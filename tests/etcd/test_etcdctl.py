@@ -17,7 +17,7 @@ import pytest
 from kvorum_proto.wire.backup_file import verify_backup
 from kvorum_server.config import Config
 from tests.etcd.differential.comparison import TAGGED
-from tests.integration.test_audit_log import Audit
+from tests.integration.security.test_audit_log import Audit
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
     Cluster,

@@ -17,7 +17,7 @@ from kvorum import TLS
 from kvorum_cli.exits import Exit
 from kvorum_cli.mirror.etcd_store import range_of
 from kvorum_proto import etcd_pb2 as etcd
-from tests.integration.test_readme import ROOT, run, steps
+from tests.integration.manual.test_readme import ROOT, run, steps
 from tests.kit.certificates import Authority
 from tests.kit.cluster import (
     UNREACHABLE,

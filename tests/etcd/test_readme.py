@@ -1,6 +1,6 @@
 """Run the README's etcdctl commands, and compare their output with the page."""
 
-from tests.integration.test_readme import DEFAULT_ENDPOINTS, run, steps, tour_block
+from tests.integration.manual.test_readme import DEFAULT_ENDPOINTS, run, steps, tour_block
 from tests.kit.programs import require
 
 

@@ -17,13 +17,13 @@ from kvorum import AsyncClient, Put
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.etcd.watch_progress import NO_WATCH
 from kvorum_server.gateway import statuses
-from tests.integration.released import RELEASES, installed
-from tests.integration.test_grpc_faults import (
+from tests.integration.apis.test_grpc_faults import (
     Network,
     cluster_behind,
     is_peer_stream_of_n3,
     tags_by_node,
 )
+from tests.integration.support.released import RELEASES, installed
 from tests.kit.cluster import Cluster, NodeProcess, eventually, running_cluster
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import ALL_KEYS, WatchClient, changes_of

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient
-from tests.integration.released import RELEASES, Release, installed
+from tests.integration.support.released import RELEASES, Release, installed
 from tests.kit.cluster import Cluster, NodeProcess, reusable_cluster
 from tests.kit.fork_server import ForkServer
 from tests.kit.shell import Shell

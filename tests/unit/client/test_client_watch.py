@@ -1,6 +1,6 @@
 """Tests for the public watch API, using a fake node with in-memory streams.
 
-These tests cover waiting, cancellation and cleanup. ``tests/integration/test_watches.py`` tests
+These tests cover waiting, cancellation and cleanup. ``tests/integration/client/test_watches.py`` tests
 watches against real nodes.
 """
 

@@ -199,7 +199,7 @@ CLUSTER_WIDE = {
 
 
 def test_every_method_is_classified_as_namespaced_or_cluster_wide() -> None:
-    """Add tests for a new namespaced method to tests/integration/test_namespaces.py."""
+    """Add tests for a new namespaced method to tests/integration/client/test_namespaces.py."""
     public = {name for name in dir(AsyncClient) if not name.startswith("_")}
     assert public == NAMESPACED | CLUSTER_WIDE
     assert not NAMESPACED & CLUSTER_WIDE

@@ -117,7 +117,7 @@ def test_permission_table_matches_code() -> None:
     ):
         word = re.split("; ", taken)[0].strip("`")
         documented.update(dict.fromkeys(re.findall(r"`(.*?)`", calls), words.get(word, word)))
-    # `tests/integration/test_cli_permissions.py` runs the rows that name commands.
+    # `tests/integration/cli/test_cli_permissions.py` runs the rows that name commands.
     assert {
         call: one for call, one in documented.items() if not call.startswith("kvorum ")
     } == REQUIREMENTS

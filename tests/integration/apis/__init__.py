@@ -1,0 +1,1 @@
+"""Tests of gRPC, HTTP, DNS, metrics and the dashboard."""

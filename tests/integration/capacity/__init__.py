@@ -1,0 +1,1 @@
+"""Tests of limits, overload and disk space."""

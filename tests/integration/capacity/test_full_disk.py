@@ -1,0 +1,109 @@
+"""The documented remedy for a full disk ends in writable nodes. Each node has its own tmpfs."""
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from kvorum import AsyncClient, Compacted
+from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_server.config import KIB, MIB
+from tests.chaos.disks import Disk
+from tests.chaos.permission import need_mounts
+from tests.chaos.topology import NAME_PREFIX
+from tests.integration.support.released import raise_level
+from tests.kit.cluster import Cluster, NodeProcess, eventually
+
+pytestmark = pytest.mark.slow
+
+OPTIONS = (
+    *("--disk-reserve-bytes", "8MiB", "--memtable-bytes", "1MiB"),
+    *("--checkpoint-bytes", "1MiB", "--segment-bytes", "512KiB"),
+)
+KEPT = {f"kept/{number}": os.urandom(64 * KIB) for number in range(4)}
+
+
+@contextlib.asynccontextmanager
+async def small_disks(
+    directory: Path, count: int, level: int
+) -> AsyncIterator[tuple[Cluster, list[Disk]]]:
+    need_mounts()
+    cluster = Cluster(directory, count, options=[*OPTIONS, "--initial-level", str(level)])
+    disks = [Disk(node.data, f"{NAME_PREFIX}-{os.getpid()}", 200 * MIB) for node in cluster.nodes]
+    with contextlib.ExitStack() as cleanup:
+        for disk in disks:
+            disk.mount()
+            cleanup.callback(disk.unmount)
+        cleanup.callback(cluster.end)
+        cluster.start()
+        yield cluster, disks
+
+
+async def compact_and_reclaim(kv: AsyncClient) -> None:
+    with contextlib.suppress(Compacted):
+        await kv.compact(await kv.current_revision())
+    assert {node.error for node in await kv.reclaim_space()} == {""}
+
+
+async def write_old_keys(kv: AsyncClient) -> None:
+    """Write 32 MiB at revisions that are then compacted, so that a delete copies old rows."""
+    for batch in range(128):
+        keys = (f"old/{batch}/{number}" for number in range(4))
+        await asyncio.gather(*(kv.put(key, os.urandom(64 * KIB)) for key in keys))
+    await kv.put_many(KEPT)
+    await compact_and_reclaim(kv)
+
+
+async def wait_for_alarm(cluster: Cluster, node: NodeProcess, *, is_full: bool) -> None:
+    async def matches() -> bool:
+        assert node.running, node.log
+        status = await cluster.status(node)
+        return status is not None and ("disk full" in str(status.alarms)) == is_full
+
+    await eventually(matches, f"the disk alarm of {node.name} is {is_full}")
+
+
+async def assert_recovered(cluster: Cluster, kv: AsyncClient) -> None:
+    for node in cluster.nodes:
+        await wait_for_alarm(cluster, node, is_full=False)
+    await kv.put("new", "value")
+    await cluster.caught_up()
+    assert await kv.count(prefix="old/") == 0
+    assert {key: (await kv.get(key)).value for key in KEPT} == KEPT
+
+
+@pytest.mark.parametrize(("nodes", "full", "level"), [(1, 1, 5), (3, 3, 5), (3, 1, 5), (3, 3, 6)])
+async def test_range_delete_larger_than_free_space_frees_every_node(
+    tmp_path: Path, nodes: int, full: int, level: int
+) -> None:
+    async with small_disks(tmp_path, nodes, level) as (cluster, disks), cluster.client() as kv:
+        await write_old_keys(kv)
+        if nodes > 1:
+            await raise_level(cluster, FEATURE_LEVEL)  # the rows keep their layout
+        for disk in disks[:full]:
+            disk.fill(7 * MIB)
+        for node in cluster.nodes[:full]:
+            await wait_for_alarm(cluster, node, is_full=True)
+        await kv.delete_range(prefix="old/")
+        await compact_and_reclaim(kv)
+        await assert_recovered(cluster, kv)
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "level"), [(7, 5), (28, 5), (7, 6)], ids=["full", "not yet full", "level 6"]
+)
+async def test_one_command_larger_than_free_space_survives_a_crash(
+    tmp_path: Path, free_mib: int, level: int
+) -> None:
+    async with small_disks(tmp_path, 1, level) as (cluster, (disk,)), cluster.client() as kv:
+        await write_old_keys(kv)
+        disk.fill(free_mib * MIB)
+        await wait_for_alarm(cluster, cluster.nodes[0], is_full=free_mib < 8)
+        await kv.delete_range(prefix="old/", atomic=True)
+        cluster.nodes[0].kill()
+        cluster.start()
+        await compact_and_reclaim(kv)
+        await assert_recovered(cluster, kv)

@@ -1,0 +1,53 @@
+"""A smoke test of the benchmarks, with real nodes and separate client processes."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bench import etcd_api, go_client
+from bench.etcd_nodes import EtcdSystem
+
+ROOT = Path(__file__).resolve().parents[3]
+SHORT = ("--rounds", "1", "--seconds", "0.2", "--keys", "100")
+
+
+def run_benchmark(directory: Path, *arguments: str) -> list[dict[str, Any]]:
+    """Run ``python -m bench`` briefly and return its JSON results."""
+    report = directory / "report.json"
+    command = [sys.executable, "-m", "bench", *SHORT, *arguments, "--json", str(report)]
+    subprocess.run(command, cwd=ROOT, check=True)
+    results: list[dict[str, Any]] = json.loads(report.read_text())["results"]
+    return results
+
+
+def test_short_benchmark_reports_measurements(tmp_path: Path) -> None:
+    (result,) = run_benchmark(tmp_path, "options", "--rows", "paxos-put-1")
+    (measurement,) = result["rounds"]
+    assert measurement["operations"] > 0
+    assert measurement["failures"] == 0
+
+
+def test_etcd_benchmark_runs_every_workload_of_the_go_client(tmp_path: Path) -> None:
+    if reason := go_client.missing() or EtcdSystem.missing():
+        pytest.skip(reason)
+    rows = "get-1,prefix,list-go,count,mixed,put-16,update-16,lock,keepalive"
+    results = run_benchmark(tmp_path, "etcd", "--rows", rows)
+    workloads = {row.operation for row in etcd_api.ROWS if row.setup == "go"}
+    assert {result["name"].partition("-")[0] for result in results} == workloads
+
+
+@pytest.mark.slow
+def test_availability_benchmark_serves_all_clients_after_a_failover(tmp_path: Path) -> None:
+    (result,) = run_benchmark(tmp_path, "availability", "--rows", "clients", "--clients", "10")
+    assert result["rounds"]["kill-clients: failed puts"] == [0]
+
+
+def test_large_benchmark_on_too_small_a_disk_exits_with_a_remedy() -> None:
+    command = [sys.executable, "-m", "bench", "large", "--gib", "1e9"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert "use a smaller --gib" in done.stderr

@@ -1,0 +1,1 @@
+"""Tests of startup, membership and faults."""

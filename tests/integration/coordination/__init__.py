@@ -1,0 +1,1 @@
+"""Tests of recipes, leases and transactions."""

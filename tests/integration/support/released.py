@@ -1,0 +1,88 @@
+"""Earlier releases, built from the Git history, to run beside the current code."""
+
+import compileall
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.kit.cluster import Cluster, eventually
+
+
+@dataclass(frozen=True)
+class Release:
+    """A released version, its commit, and the highest feature level that it supports."""
+
+    version: str
+    commit: str
+    level: int
+
+
+RELEASES = (
+    Release("0.1.0", "16ccd3826d182f2061d208918a8141cf694648e6", 1),
+    Release("0.2.0", "590b530f2f8cdb78d0f10a9ed1c6a6ba74f73053", 4),
+    Release("0.3.0", "8615064fe1987199e6cef6a8e76e6079d5af1aa0", 5),
+    Release("0.4.0", "58dc97cddbc7753427ba169f342a911875418ffb", 6),
+)
+
+ROOT = Path(__file__).resolve().parents[3]
+INSTALLED = ROOT / "build" / "releases"
+
+
+def installed(release: Release) -> Path:
+    """Return the directory of the modules of `release`, which is built on first use.
+
+    Skip the test if the clone lacks the commit.
+    """
+    modules = INSTALLED / release.commit
+    INSTALLED.mkdir(parents=True, exist_ok=True)
+    with modules.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not modules.exists():
+            unpacked = modules.with_suffix(".new")
+            with tempfile.TemporaryDirectory() as source:
+                shutil.unpack_archive(_build_wheel(release, Path(source)), unpacked, "zip")
+            compileall.compile_dir(unpacked, quiet=1)
+            unpacked.rename(modules)
+    return modules
+
+
+def _build_wheel(release: Release, source: Path) -> Path:
+    archive = subprocess.run(
+        ["git", "archive", release.commit], cwd=ROOT, capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip(f"{release.version} is not in this clone; run 'git fetch --unshallow'")
+    subprocess.run(["tar", "-x", "-C", str(source)], input=archive.stdout, check=True)
+    command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel"]
+    interpreted = os.environ | {"KVORUM_COMPILE": "0"}
+    subprocess.run(command, cwd=source, env=interpreted, check=True, capture_output=True)
+    (wheel,) = source.glob(f"dist/kvorum-{release.version}-*.whl")
+    return wheel
+
+
+async def raise_level(cluster: Cluster, level: int) -> None:
+    """Raise the cluster's feature level (format version) once all members support `level`."""
+    async with cluster.client() as kv:
+
+        async def is_supported() -> bool:
+            return (await kv.membership()).supported_level >= level
+
+        await eventually(is_supported, f"all members support level {level}")
+        await kv.raise_level(level)
+
+
+async def wait_for_level(cluster: Cluster, level: int) -> None:
+    """Return when the cluster is at exactly this feature level."""
+    async with cluster.client() as kv:
+
+        async def is_reached() -> bool:
+            return (await kv.membership()).level == level
+
+        await eventually(is_reached, f"the feature level is {level}")
