@@ -242,8 +242,8 @@ def test_retry_after_the_loss_returns_the_stored_result(is_near, level):
             await asyncio.sleep(0.1)
             written = await operator.get(key)
             await operator.put(key, "3")
-            await break_lock(operator, lock)
             assert (written.value, writing.done()) == (b"2", False)
+            await break_lock(operator, lock)
             assert (await writing).revision == written.mod_revision
             assert (await kv.get(key)).value == b"3"
 
