@@ -8,7 +8,9 @@ and backup, are exempt from this rule.
 
 import dataclasses
 import logging
+import os
 import random
+import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -34,6 +36,11 @@ async def resolve_name(name: DnsName) -> Answer:
     return await look_up(name)
 
 
+def this_process() -> str:
+    """Return the host name and the process id."""
+    return f"{socket.gethostname()}, process {os.getpid()}"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
     """The functions through which a client uses the network, DNS, randomness and the clock. The
@@ -51,6 +58,8 @@ class Environment:
     """
     clock: Callable[[], float] = boot_time
     """The clock for leases, in seconds. Everything else uses the event loop's clock."""
+    process: Callable[[], str] = this_process
+    """Returns the default owner of a lock. The result changes after a fork."""
     log: Log = LOGGER
     login: Login | None = None
     """The credentials that `connect` and `dial` use."""

@@ -2,8 +2,6 @@
 
 import asyncio
 import logging
-import os
-import socket
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -39,7 +37,6 @@ async def run_while_leading(
     unavailable before the function returns, campaign again and call the function again. Once
     `stop` is set, return None instead of campaigning.
     """
-    value = value or f"{socket.gethostname()}, process {os.getpid()}"
     while not stop.is_set():
         leadership, has_started = election.campaign(value), False
         try:

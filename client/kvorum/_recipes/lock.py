@@ -75,7 +75,7 @@ class Lock:
         ttl: Duration = 10.0,
         timeout: Duration | None = None,
         cancel_on_loss: bool = False,
-        owner: Bytes = "",
+        owner: Bytes | None = None,
         reentrant: bool = False,
     ) -> None:
         self._entered: list[Hold] = []
@@ -87,7 +87,7 @@ class Lock:
         self._name = name
         self._ttl_ms = as_ttl_ms(ttl)
         self._timeout = timeout
-        self._owner = as_bytes(owner, "owner")
+        self._owner = None if owner is None else as_bytes(owner, "owner")
         self._guard = LossGuard(LockLost, name, cancel=cancel_on_loss)
         self._local_lock = asyncio.Lock()
         self._queued = 0
@@ -363,7 +363,10 @@ class Lock:
             self._queued -= 1
         contender = None
         try:
-            contender = await self._queue.first(ttl_ms=self._ttl_ms, value=self._owner, begin=begin)
+            owner = self._owner
+            if owner is None:
+                owner = self._client.caller.environment.process().encode(errors="replace")
+            contender = await self._queue.first(ttl_ms=self._ttl_ms, value=owner, begin=begin)
         finally:
             if contender is None:
                 self._local_lock.release()

@@ -203,7 +203,7 @@ class RecipeMethods(KeyValue):
         timeout: Duration | None = None,
         reentrant: bool = False,
         cancel_on_loss: bool = False,
-        owner: Bytes = "",
+        owner: Bytes | None = None,
     ) -> Lock:
         """Create a distributed lock. It is granted in request order and renewed automatically.
 
@@ -214,7 +214,7 @@ class RecipeMethods(KeyValue):
             reentrant: Allow the task or thread that holds the lock to acquire it again.
             cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
                 the blocking `Client`.
-            owner: The value that `Lock.holder` shows to other clients.
+            owner: The value that `Lock.holder` shows. Defaults to the host and process id.
 
         Returns:
             A `Lock` to acquire with `async with`.
@@ -246,7 +246,7 @@ class RecipeMethods(KeyValue):
         ttl: Duration = 10.0,
         timeout: Duration | None = None,
         cancel_on_loss: bool = False,
-        owner: Bytes = "",
+        owner: Bytes | None = None,
     ) -> ReadWriteLock:
         """Create a lock for many readers or one writer.
 
@@ -259,7 +259,7 @@ class RecipeMethods(KeyValue):
             timeout: How long to wait for other holders, in seconds; None waits forever.
             cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
                 the blocking `Client`.
-            owner: The value that `Lock.holder` shows to other clients.
+            owner: The value that `Lock.holder` shows. Defaults to the host and process id.
 
         Returns:
             A `ReadWriteLock`; call its `read` or `write` method.
@@ -290,7 +290,7 @@ class RecipeMethods(KeyValue):
         ttl: Duration = 10.0,
         timeout: Duration | None = None,
         cancel_on_loss: bool = False,
-        owner: Bytes = "",
+        owner: Bytes | None = None,
     ) -> Semaphore:
         """Create a semaphore that limits the concurrent holders across all clients.
 
@@ -304,7 +304,7 @@ class RecipeMethods(KeyValue):
             timeout: How long to wait for other holders, in seconds; None waits forever.
             cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
                 the blocking `Client`.
-            owner: The value that `Lock.holder` shows to other clients.
+            owner: The value that `Lock.holder` shows. Defaults to the host and process id.
 
         Returns:
             A `Semaphore`; call its `permit` method.
@@ -421,6 +421,7 @@ class RecipeMethods(KeyValue):
             assert await kv.run_as_leader("reporter", report) == "done"
         """
         election = self.election(name, ttl=ttl, cancel_on_loss=not is_for_thread())
+        value = value or self._caller.environment.process()
         return await run_while_leading(election, value, function, stop or asyncio.Event())
 
     def queue(self, name: Bytes, *, ttl: Duration = 10.0, cancel_on_loss: bool = False) -> Queue:

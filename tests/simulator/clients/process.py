@@ -110,7 +110,10 @@ class ProcessClient(AsyncClient):
 
     def __init__(self, process: "Process", endpoints: list[str], **options: Any) -> None:
         self._environment = Environment(
-            connect=process.connect, clock=process.loop.boot_time, randomness=process.generator
+            connect=process.connect,
+            clock=process.loop.boot_time,
+            randomness=process.generator,
+            process=lambda: "simulated process",
         )
         super().__init__(endpoints, **options)
 
