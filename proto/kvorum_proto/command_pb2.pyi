@@ -389,10 +389,12 @@ class LeaseGrant(_message.Message):
     def __init__(self, lease: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class LeaseRevoke(_message.Message):
-    __slots__ = ("lease",)
+    __slots__ = ("lease", "holder")
     LEASE_FIELD_NUMBER: _ClassVar[int]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
     lease: int
-    def __init__(self, lease: _Optional[int] = ...) -> None: ...
+    holder: bytes
+    def __init__(self, lease: _Optional[int] = ..., holder: _Optional[bytes] = ...) -> None: ...
 
 class LeaseKeepAlive(_message.Message):
     __slots__ = ("leases",)
