@@ -75,6 +75,7 @@ class Link:
         "received_at",
         "retry_at",
         "round_trip",
+        "silent_since",
         "state",
         "suspect",
         "unwanted",
@@ -86,7 +87,7 @@ class Link:
         self.changed_at = 0.0
         self.retry_at = 0.0
         self.failures = 0
-        self.received_at = 0.0
+        self.received_at = self.silent_since = 0.0
         self.dead_seconds = DEAD_STREAM_SECONDS
         self.round_trip = 0.0
         """An estimate of the network round trip: the shortest response time on this connection, in
@@ -116,6 +117,10 @@ class Link:
         assert self.state is LinkState.READY, f"{self!r} is not ready"
         if self.received_at - self.changed_at > DEAD_STREAM_SECONDS_MAX:
             self.dead_seconds = DEAD_STREAM_SECONDS
+        if not self.suspect:
+            # An idle connection is not a silent one. Replacing it after one slow response would
+            # add TLS handshakes to a busy node.
+            self.silent_since = max(self.received_at, now - SILENCE_SECONDS)
         self.suspect = True
         self.avoided_until = now + AVOID_SUSPECT_SECONDS
         self.health.eject(now)
@@ -131,7 +136,7 @@ class Link:
         """
         return (
             self.suspect
-            and now - self.received_at > self.dead_seconds
+            and now - self.silent_since > self.dead_seconds
             and all(call.repeatable or call.promise.done() for call in self.in_flight.values())
         )
 

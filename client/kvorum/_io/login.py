@@ -26,6 +26,7 @@ from kvorum._io.channel import UNAUTHENTICATED, Dialled
 from kvorum._operations import as_text
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.clock import boot_time
+from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.password_file import read_password_file
 from kvorum_proto.user_claim import claim_of
 from kvorum_proto.user_files import expand_home
@@ -42,7 +43,8 @@ AUTH_DISABLED = "FAILED_PRECONDITION"
 """The status of a login at a cluster with auth disabled."""
 UNIMPLEMENTED = "UNIMPLEMENTED"
 """The gRPC status with which a node rejects a request that its release does not support."""
-LOGIN_SECONDS_MAX = 5.0
+LOGIN_SECONDS_MAX = 15.0
+"""A restarted node checks each password again, and a retry would add a TLS handshake."""
 OTHER_LOGIN_SECONDS_MAX = 0.5
 """How long a new connection waits for the token from a login that is already in flight at another
 node. After that, the connection starts a separate login. A node can verify a few passwords in this
@@ -193,7 +195,7 @@ class Login:
         If the result is a string, the client sends that string as its credentials.
         """
         try:
-            async with asyncio.timeout(LOGIN_SECONDS_MAX):
+            async with stepped_timeout(LOGIN_SECONDS_MAX):
                 if self.password is None:
                     # Only nodes that have this method can match a claim with a certificate.
                     await _call(address, dial, "Auth/WhoAmI", WhoAmIRequest(), WhoAmIResponse)

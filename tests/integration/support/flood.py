@@ -1,7 +1,7 @@
 """A process that floods a test node with idle and malformed connections.
 
-``python -m tests.integration.support.flood ADDRESS COUNT`` prints one line when MANY connections have been
-opened, and another after COUNT connections.
+``python -m tests.integration.support.flood ADDRESS COUNT`` prints one line when MANY connections
+have been opened, and another after COUNT connections.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Tests for the public watch API, using a fake node with in-memory streams.
 
-These tests cover waiting, cancellation and cleanup. ``tests/integration/client/test_watches.py`` tests
-watches against real nodes.
+These tests cover waiting, cancellation and cleanup. ``tests/integration/client/test_watches.py``
+tests watches against real nodes.
 """
 
 import asyncio
