@@ -5,8 +5,6 @@ integer in one ordinary key. Clients can therefore mix these three modes on the 
 
 The mode "striped" spreads the count over `STRIPES` keys, named `name/stripe/00` and so on. The
 number of keys is fixed, because clients that used different numbers would see different sums.
-
-`add` returns nothing in every mode, so that an application can switch modes without other changes.
 """
 
 import asyncio
@@ -23,6 +21,7 @@ from kvorum._recipes.optimistic import ATTEMPTS_MAX, Optimistic
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._recipes.wait_timeout import wait_timeout
 from kvorum._types import Bytes, Duration
+from kvorum_proto.wire.bounds import out_of_bounds
 
 CounterMode: TypeAlias = Literal["atomic", "optimistic", "pessimistic", "striped"]
 
@@ -63,12 +62,15 @@ class Counter:
         self._minimum, self._maximum = minimum, maximum
         self._stripes = [b"%s/stripe/%02d" % (key, stripe) for stripe in range(STRIPES)]
 
-    async def add(self, by: int = 1, *, timeout: Duration | None = None) -> None:
+    async def add(self, by: int = 1, *, timeout: Duration | None = None) -> int | None:
         """Add to the counter. Concurrent additions are never lost.
 
         Args:
             by: The number to add; may be negative.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The new value; None for a striped counter, because no stripe holds the sum.
 
         Raises:
             OutOfBounds: The sum would exceed the counter's bounds. Nothing is added.
@@ -79,21 +81,21 @@ class Counter:
         Example::
 
             stock = kv.counter("stock", minimum=0)
-            await stock.add(5)
-            assert await stock.get() == 5
+            assert await stock.add(5) == 5
         """
         match self._mode:
             case "atomic":
-                await self._client.increment(
+                return await self._client.increment(
                     self._name, by, minimum=self._minimum, maximum=self._maximum, timeout=timeout
                 )
             case "optimistic":
-                await self._update(by, timeout)
+                return await self._update(by, timeout)
             case "pessimistic":
-                await self._add_locked(by, self._client.caller.seconds(timeout))
+                return await self._add_locked(by, self._client.caller.seconds(timeout))
             case "striped":
                 stripe = self._client.caller.environment.randomness.choice(self._stripes)
                 await self._client.increment(stripe, by, timeout=timeout)
+                return None
 
     # Cached so that all tasks share one `Lock` object. The tasks then take turns within this
     # process, and only one of them at a time requests the lock from the cluster.
@@ -104,7 +106,7 @@ class Counter:
         queue = WaitQueue(self._client, prefix, [prefix])
         return Lock(self._client, queue, f"the lock {self._name!r}")
 
-    async def _add_locked(self, by: int, timeout: float) -> None:
+    async def _add_locked(self, by: int, timeout: float) -> int:
         """Add `by` to the counter while holding its lock.
 
         The write is a compare-and-set, so it is safe even if the lock is lost.
@@ -117,19 +119,21 @@ class Counter:
             await self._lock._take(begin)
         try:
             remaining = max(deadline - loop.time(), 0.0)
-            await self._update(by, remaining)
+            return await self._update(by, remaining)
         finally:
             await self._lock.release()
 
-    async def _update(self, by: int, timeout: Duration | None) -> None:
-        """Add `by` to the counter: read its value, compute the sum in the client, and write the sum
-        with compare-and-set.
-        """
+    async def _update(self, by: int, timeout: Duration | None) -> int:
+        """Add `by` with a read and a compare-and-set, and return the sum."""
         as_int64(by, "by")
-        optimistic = Optimistic(self._client, self._name, ATTEMPTS_MAX)
-        await optimistic.update(
-            lambda old: self._encode(_number(self._name, old) + by), timeout=timeout
-        )
+
+        def add(value: bytes | None) -> bytes:
+            old = _number(self._name, value)
+            return self._encode(old + by, old)
+
+        item = await Optimistic(self._client, self._name, ATTEMPTS_MAX).update(add, timeout=timeout)
+        assert item is not None
+        return int(item.value)
 
     async def get(self, *, timeout: Duration | None = None) -> int:
         """Read the counter.
@@ -178,16 +182,12 @@ class Counter:
         others = DeleteRange(start=first + b"\x00", end=last + b"\x00")
         await self._client.txn(then=[Put(first, value), others], timeout=timeout)
 
-    def _encode(self, number: int) -> bytes:
-        """Encode `number` as decimal ASCII. Raise `OutOfBounds` if it is below the counter's
-        minimum or above its maximum.
-        """
+    def _encode(self, number: int, old: int | None = None) -> bytes:
+        """Encode the new value `number`, or raise `OutOfBounds`."""
         minimum = INT64_MIN if self._minimum is None else self._minimum
         maximum = INT64_MAX if self._maximum is None else self._maximum
         if not minimum <= number <= maximum:
-            raise OutOfBounds(
-                f"the counter's new value {number} is not in the range {minimum} to {maximum}"
-            )
+            raise OutOfBounds(out_of_bounds(self._name, old, number, minimum, maximum))
         return b"%d" % number
 
 

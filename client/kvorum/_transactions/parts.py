@@ -25,10 +25,12 @@ from kvorum._operations import (
     Put,
     as_bytes,
     as_int64,
+    as_key,
     write_operation,
 )
 from kvorum._types import Item
 from kvorum_proto.command_pb2 import TransactionPart
+from kvorum_proto.wire.bounds import out_of_bounds
 
 Write: TypeAlias = Put | Delete | Increment
 """A put, delete or increment operation that a transaction buffers until it commits. Keys and values
@@ -55,10 +57,8 @@ def sum_of(value: bytes | None, increment: Increment) -> bytes:
     minimum = INT64_MIN if increment.minimum is None else increment.minimum
     maximum = INT64_MAX if increment.maximum is None else increment.maximum
     if not minimum <= number <= maximum:
-        raise OutOfBounds(
-            f"cannot increment the key: the result {number} is not in the range {minimum} to "
-            f"{maximum}"
-        )
+        key, old = as_key(increment.key), number - increment.by
+        raise OutOfBounds(out_of_bounds(key, old, number, minimum, maximum))
     return b"%d" % number
 
 

@@ -12,7 +12,7 @@ upgrading all nodes. See ``legacy_message`` in :class:`Rejection`.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
-from kvorum_proto.levels import REWORDED_LEVEL, RULES_LEVEL
+from kvorum_proto.levels import BOUNDS_MESSAGE_LEVEL, REWORDED_LEVEL, RULES_LEVEL
 from kvorum_proto.wire.rules import DUPLICATE_KEY
 from kvorum_proto.wire.tokens import TokenRange
 
@@ -20,8 +20,8 @@ from kvorum_proto.wire.tokens import TokenRange
 class Rejection(Exception):
     """A rejected command or query, with an error code and a one-line message.
 
-    `legacy_message` is the wording of `message` in kvorum 0.2 and earlier. Never edit it, because
-    old and new replicas must store identical results during an upgrade.
+    `legacy_message` is the wording of `message` up to kvorum 0.2, and `level_6_message` up to 0.4.
+    Never edit them, because old and new replicas must store identical results during an upgrade.
     """
 
     def __init__(
@@ -30,12 +30,14 @@ class Rejection(Exception):
         message: str,
         *,
         legacy_message: str = "",
+        level_6_message: str = "",
         oldest_revision: int = 0,
         rule: str = "",
     ) -> None:
         super().__init__(message)
         self.error = Error(code=code, message=message, oldest_revision=oldest_revision, rule=rule)
         self._legacy_message = legacy_message
+        self._level_6_message = level_6_message
 
     def result(self) -> Result:
         """Return a Result that carries this error."""
@@ -48,6 +50,8 @@ class Rejection(Exception):
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:
             result.error.message = self._legacy_message
+        elif self._level_6_message and level < BOUNDS_MESSAGE_LEVEL:
+            result.error.message = self._level_6_message
         if level < RULES_LEVEL:
             result.error.rule = ""
         return result.SerializeToString()

@@ -148,7 +148,7 @@ async def test_a_counter_stays_within_its_bounds(kv: AsyncClient, mode: CounterM
     seats = kv.counter(f"seats/{mode}", mode=mode, minimum=0, maximum=3)
     await seats.add(3)
     for attempt in (seats.add(1), seats.add(-4), seats.set(4)):
-        with pytest.raises(OutOfBounds, match="is not in the range 0 to 3"):
+        with pytest.raises(OutOfBounds, match=r"the (minimum is 0|maximum is 3)"):
             await attempt
     assert await seats.get() == 3
     everything = kv.counter(f"everything/{mode}", mode=mode)

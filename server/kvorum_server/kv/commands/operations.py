@@ -20,6 +20,7 @@ from kvorum_proto.command_pb2 import (
     Range,
     Result,
 )
+from kvorum_proto.wire.bounds import out_of_bounds
 from kvorum_server.kv.commands.locks import LockTable, locked
 from kvorum_server.kv.commands.sweep import Sweep, spend_old_bytes, too_large
 from kvorum_server.kv.rejection import Rejection, duplicate_key
@@ -205,8 +206,9 @@ class Operations:
         if not minimum <= number <= maximum:
             raise Rejection(
                 ErrorCode.OUT_OF_BOUNDS,
-                f"cannot increment the key: the result {number} is not in the range {minimum} to "
-                f"{maximum}",
+                out_of_bounds(increment.key, number - increment.by, number, minimum, maximum),
+                level_6_message=f"cannot increment the key: the result {number} is not in the "
+                f"range {minimum} to {maximum}",
                 legacy_message=f"{number} is not in the range {minimum} to {maximum}",
             )
         return number, lease
