@@ -10,6 +10,8 @@ import pytest
 from kvorum import JSON, AsyncClient, Client, InvalidRequest, LockLost
 from kvorum.testing import Cluster
 
+pytestmark = pytest.mark.filterwarnings("error::UserWarning")
+
 
 @pytest.fixture(scope="module")
 def endpoints():
