@@ -75,6 +75,7 @@ from kvorum._recipes.barrier import (
 from kvorum._recipes.counter import BlockingCounter, Counter
 from kvorum._recipes.election import BlockingElection, BlockingLeadership, Election, Leadership
 from kvorum._recipes.fencing import FencedResource
+from kvorum._recipes.inspection import LockInfo
 from kvorum._recipes.lock import BlockingLock, Lock
 from kvorum._recipes.optimistic import BlockingOptimistic, Optimistic
 from kvorum._recipes.party import BlockingParty, BlockingPresence, Party, Presence
@@ -209,6 +210,7 @@ __all__ = [
     "LevelEntry",
     "LimitExceeded",
     "Lock",
+    "LockInfo",
     "LockLost",
     "Locked",
     "Malformed",

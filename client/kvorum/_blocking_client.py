@@ -143,6 +143,8 @@ class Client(Blocking[AsyncClient]):
     leases = blocking(AsyncClient.leases)
     lock = plain(AsyncClient.lock, BlockingLock)
     read_write_lock = plain(AsyncClient.read_write_lock, BlockingReadWriteLock)
+    locks = blocking(AsyncClient.locks)
+    break_lock = blocking(AsyncClient.break_lock)
     semaphore = plain(AsyncClient.semaphore, BlockingSemaphore)
     election = plain(AsyncClient.election, BlockingElection)
     run_as_leader = blocking_run_as_leader

@@ -10,10 +10,12 @@ from kvorum._io.loop_thread import is_for_thread
 from kvorum._io.user_warning import start_of
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease import Lease
+from kvorum._operations import as_bytes, as_whole
 from kvorum._recipes.barrier import Barrier, DoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
 from kvorum._recipes.election import BlockingLeadership, Election, Leadership
+from kvorum._recipes.inspection import LockInfo, break_hold, list_locks
 from kvorum._recipes.leader_job import Stop, run_while_leading, underlying_interrupt
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
@@ -326,6 +328,56 @@ class RecipeMethods(KeyValue):
             owner=owner,
         )
         return Semaphore(self._recipes, name, permits, options)
+
+    async def locks(
+        self, name: Bytes | None = None, *, timeout: Duration | None = None
+    ) -> tuple[LockInfo, ...]:
+        """List the holders and waiters of locks, read-write locks, semaphores and elections.
+
+        Args:
+            name: List only those with this name. Required unless the user may read all keys.
+            timeout: The deadline for each request, in seconds.
+
+        Returns:
+            The clients of each lock in the namespace, in order of arrival.
+
+        Example::
+
+            async with kv.lock("nightly", owner="host-1"):
+                (holder,) = await kv.locks("nightly")
+                assert (holder.state, holder.owner) == ("holding", b"host-1")
+        """
+        return await list_locks(self._recipes, name, timeout)
+
+    async def break_lock(
+        self, name: Bytes, token: int, *, timeout: Duration | None = None
+    ) -> LockInfo | None:
+        """End one client's hold of a lock, permit or leadership.
+
+        The next waiter proceeds immediately, and the holder's fenced writes fail. The holder
+        notices within a third of its `ttl`, so its other work can overlap with its successor's.
+
+        Args:
+            name: The name of the lock, semaphore or election.
+            token: The holder's fencing token, as listed by `locks`.
+            timeout: The deadline for each request, in seconds.
+
+        Returns:
+            The former holder, without its age; None if no client has this token.
+
+        Raises:
+            InvalidRequest: The token is that of a waiter.
+            PermissionDenied: Another user is the holder, and this user may not write all keys.
+
+        Example::
+
+            stuck = kv.lock("nightly")
+            assert await kv.break_lock("nightly", await stuck.acquire())
+            assert not await stuck.locked()
+            await stuck.release()
+        """
+        as_bytes(name, "name")  # None would select all locks
+        return await break_hold(self._recipes, name, as_whole(token, "token"), timeout)
 
     def election(
         self,

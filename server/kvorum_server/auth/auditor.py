@@ -1,7 +1,8 @@
 """Selects the client requests that are recorded in the audit log.
 
-Audited requests are commands that change members, users or the cluster, compactions, permission
-denials, and writes under the configured prefixes. Values and passwords are never recorded.
+Audited requests are commands that change members, users or the cluster, compactions, broken locks,
+permission denials, and writes under the configured prefixes. Values and passwords are never
+recorded.
 """
 
 from collections import OrderedDict
@@ -131,7 +132,8 @@ class Auditor:
                 group, submission, (what, about, encoded)
             ):
                 continue
-            user = submission.principal
+            # The revocation of another user's lease has no principal.
+            user = submission.author if what == "break_lock" else submission.principal
             self._records.append(
                 AuditRecord(
                     connection, user, what, about, outcome, error.message, submission.origin
@@ -144,6 +146,8 @@ class Auditor:
         """
         if submission.HasField("compact"):
             return True
+        if submission.HasField("lease_revoke"):
+            return bool(submission.lease_revoke.holder)
         if not self._prefixes:
             return False
         if submission.decide.participants and (
@@ -250,6 +254,8 @@ def described(
     if isinstance(request, Submission) and arm in ("prepare", "decide"):
         return arm, _transaction_details(request, result) | _key_details(request, result, prefixes)
     about = _fields(command)
+    if isinstance(request, Submission) and (holder := request.lease_revoke.holder):
+        return "break_lock", about | {"recipes": [_recipe_of(holder, b"")]}
     if isinstance(request, Submission):
         for key, end in written(request):
             if recipe := _recipe_of(key, end):

@@ -197,7 +197,8 @@ def _check_operation(
                     "none of your roles may write all keys of this lease, which would be "
                     "deleted with it"
                 )
-            return None
+            holder = step.lease_revoke.holder  # the audit log names this lock
+            return _write(permissions, holder) if holder else None
         case _:
             return _not_allowed(arm)
 

@@ -9,6 +9,7 @@ import asyncio
 from kvorum import AsyncClient, Item
 from kvorum._operations import RecipeKey
 from kvorum._recipes.contender import participant
+from kvorum._recipes.inspection import contenders_of
 from kvorum._recipes.queue import Keys
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum_server.auth.subjects import subject_of
@@ -71,27 +72,19 @@ async def _describe(client: AsyncClient, kind: str, prefix: RecipeKey) -> Json:
 
 
 async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list[Json]:
-    """Return the clients that hold or wait for a lock or leadership, oldest first. The list has at
-    most ``ENTRIES_MAX`` entries.
-    """
-    modes = {"": prefix}
-    if kind == "read_write_lock":
-        modes = {"read": prefix + b"read/", "write": prefix + b"write/"}
-    entries = [
-        {**_entry(item), "mode": mode, "lease": str(item.lease)}
-        for mode, keys in modes.items()
-        for item in await _first_items(client, keys)
-    ]
-    entries.sort(key=lambda entry: entry["token"])
-    only_readers = True
-    for index, entry in enumerate(entries):
-        only_readers = only_readers and entry["mode"] == "read"
-        if index == 0 or only_readers:
-            entry["state"] = "leader" if kind == "election" else "holding"
-        else:
-            # Only a semaphore's clients know its number of permits.
-            entry["state"] = "holding or waiting" if kind == "semaphore" else "waiting"
-    return entries[:ENTRIES_MAX]
+    """Return the oldest ``ENTRIES_MAX`` holders and waiters."""
+    queues = [prefix + b"read/", prefix + b"write/"] if kind == "read_write_lock" else [prefix]
+    items = [item for queue in queues for item in await _first_items(client, queue)]
+    return [
+        {
+            "token": one.token,
+            "mode": one.mode,
+            "lease": str(one.lease),
+            "state": one.state,
+            **preview(one.owner),
+        }
+        for one in contenders_of(items).values()
+    ][:ENTRIES_MAX]
 
 
 async def _queue(client: AsyncClient, keys: Keys) -> Json:

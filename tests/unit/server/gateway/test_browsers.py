@@ -98,8 +98,8 @@ async def test_locks_of_all_kinds_are_listed_in_pages_with_their_holders(tmp_pat
         plain = [kv.lock(f"lock {index}") for index in range(NAMES_MAX + 1)]
         for lock in (*plain, shared.read(), semaphore.permit()):
             await held.enter_async_context(lock)
-        others = []
-        for count, lock in enumerate((shared.read(), shared.write(), shared.read()), 2):
+        others, queued = [], (shared.read(), shared.write(), shared.read())
+        for count, lock in enumerate(queued, 2):
             others.append(asyncio.create_task(lock.acquire()))
 
             async def has_queued(count: int = count) -> bool:

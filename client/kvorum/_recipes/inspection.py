@@ -1,0 +1,179 @@
+"""List the holders and waiters of locks, semaphores and elections, and break a hold."""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from itertools import groupby
+
+from kvorum._core.results import LEASE_REVOKE, TIME
+from kvorum._errors import InvalidRequest, LeaseNotFound, PermissionDenied
+from kvorum._kv.lease_keeper import wait_for_key_deletion
+from kvorum._operations import RecipeKey
+from kvorum._recipes.client import RecipeClient
+from kvorum._types import Bytes, Duration, Item
+from kvorum_proto.command_pb2 import CommandBatch, Query, TimeResult
+from kvorum_proto.levels import BREAK_AUDIT_LEVEL, TIMELINE_LEVEL
+from kvorum_proto.wire.tokens import tag_of
+
+KINDS = ("election", "lock", "read_write_lock", "semaphore")
+AGE_PRECISION_US = 500_000
+
+_KEY = re.compile(
+    rb"\x00(?P<kind>\w+)\x00(?P<name>[^\x00]+)\x00((?P<mode>read|write)/)?(?P<token>[0-9a-f]{16})"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class LockInfo:
+    """A client that holds or waits for a lock, a permit or a leadership.
+
+    Returned by `AsyncClient.locks`; users do not construct it.
+
+    Attributes:
+        kind: "lock", "read_write_lock", "semaphore" or "election".
+        name: The name, without the client's namespace.
+        mode: "read" or "write" for a read-write lock; otherwise empty.
+        state: "holding", "leader" or "waiting". After a semaphore's first client it is "holding or
+            waiting", because the number of permits is not stored.
+        owner: The lock's `owner`, or the candidate's value.
+        token: The fencing token.
+        lease: The id of the client's lease.
+        age: The seconds since the client requested the lock, including its wait. None if that is
+            unknown, as it is below feature level 6.
+        is_older: Whether `age` is only a lower bound, because the history has been compacted.
+    """
+
+    kind: str
+    name: bytes
+    mode: str
+    state: str
+    owner: bytes
+    token: int
+    lease: int
+    age: float | None = None
+    is_older: bool = False
+
+
+def contenders_of(items: Iterable[Item]) -> dict[bytes, LockInfo]:
+    """Describe the keys of wait queues, each queue oldest first. Malformed keys are skipped."""
+    parsed = [(parts, item) for item in items if (parts := _KEY.fullmatch(item.key))]
+    parsed.sort(key=lambda one: one[0].group("kind", "name", "token"))
+    found = {}
+    for (kind, tagged), queue in groupby(parsed, lambda one: one[0].group("kind", "name")):
+        name = tagged[1:-1] if tag_of(tagged) == tagged[1:-1] else tagged
+        only_readers = True
+        for index, (parts, item) in enumerate(queue):
+            mode, token = (parts["mode"] or b"").decode(), int(parts["token"], 16)
+            only_readers = only_readers and mode == "read"
+            if index == 0 or only_readers:
+                state = "leader" if kind == b"election" else "holding"
+            else:
+                state = "holding or waiting" if kind == b"semaphore" else "waiting"
+            found[item.key] = LockInfo(
+                kind.decode(), name, mode, state, item.value, token, item.lease
+            )
+    return found
+
+
+async def _read(
+    client: RecipeClient, name: Bytes | None, timeout: Duration | None
+) -> dict[bytes, LockInfo]:
+    items: list[Item] = []
+    for kind in KINDS:
+        prefix = b"\x00%s\x00" % kind.encode() if name is None else client.prefix_of(kind, name)
+        items += [item async for item in client.scan(prefix=RecipeKey(prefix), timeout=timeout)]
+    namespace = client.caller.name_prefix
+    return {
+        key: replace(info, name=info.name.removeprefix(namespace))
+        for key, info in contenders_of(items).items()
+        if info.name.startswith(namespace)
+    }
+
+
+async def list_locks(
+    client: RecipeClient, name: Bytes | None, timeout: Duration | None
+) -> tuple[LockInfo, ...]:
+    """Implement `AsyncClient.locks`."""
+    try:
+        found = await _read(client, name, timeout)
+    except PermissionDenied as error:
+        if name is not None:
+            raise
+        raise PermissionDenied(f"{error}; give the name of a lock that you may read") from None
+    if client.caller.dispatcher.directory.level < TIMELINE_LEVEL:
+        return tuple(found.values())
+    ages = _Ages(client, timeout)
+    return tuple([await ages.dated(key, info) for key, info in found.items()])
+
+
+class _Ages:
+    """Dates tokens, which are revisions, by bisecting the time on their leader's clock.
+
+    The bisections in one group share their queries. The history of each key would instead cost a
+    search of all retained changes.
+    """
+
+    def __init__(self, client: RecipeClient, timeout: Duration | None) -> None:
+        self._caller = client.caller
+        self._timeout = timeout
+        self._results: dict[tuple[int, int], TimeResult] = {}
+
+    async def dated(self, key: bytes, info: LockInfo) -> LockInfo:
+        """Return `info` with its age, if that can be determined."""
+        span = await self._at(key, 1)
+        low, high = span.oldest_us, span.now_us
+        if not 0 < low <= high:
+            return info
+        if (await self._at(key, low)).revision > info.token:
+            return replace(info, age=(high - low) / 1e6, is_older=True)
+        while high - low > AGE_PRECISION_US:
+            middle = (low + high) // 2
+            result = await self._at(key, middle)
+            if result.misdated_revision:
+                return info
+            low, high = (middle, high) if result.revision < info.token else (low, middle)
+        return replace(info, age=(span.now_us - high) / 1e6)
+
+    async def _at(self, key: bytes, time_us: int) -> TimeResult:
+        caller = self._caller
+        group = (await caller.table("locks", self._timeout)).group_of(key)
+        if (group, time_us) not in self._results:
+            query, route = Query(), caller.dispatcher.route(group)
+            query.time.key, query.time.time_us = key, time_us
+            self._results[group, time_us] = await caller.query(route, query, TIME, self._timeout)
+        return self._results[group, time_us]
+
+
+async def break_hold(
+    client: RecipeClient, name: Bytes, token: int, timeout: Duration | None
+) -> LockInfo | None:
+    """Implement `AsyncClient.break_lock`.
+
+    Each acquisition has its own lease, so revoking it cannot affect a successor. Deleting the key
+    instead would go unnoticed by the holder, whose fenced writes could also keep the key locked.
+    """
+    found = await _read(client, name, timeout)
+    key = next((key for key, info in found.items() if info.token == token), None)
+    if key is None:
+        return None
+    info, caller = found[key], client.caller
+    if info.state == "waiting":
+        raise InvalidRequest(f"token {token} only waits for {name!r}; give the holder's token")
+    batch = CommandBatch()
+    revoke = batch.submissions.add().lease_revoke
+    revoke.lease = info.lease
+    if caller.dispatcher.directory.level >= BREAK_AUDIT_LEVEL:
+        revoke.holder = key
+    group = (await caller.table("break_lock", timeout)).group_of(key)
+    try:
+        result = await caller.command(caller.dispatcher.route(group), batch, LEASE_REVOKE, timeout)
+    except LeaseNotFound:
+        if await client.get(RecipeKey(key), timeout=timeout) is None:
+            return None
+        # A node reports the lease of another user as missing.
+        raise PermissionDenied(
+            f"another user holds {name!r}; break it as that user, or as one who may write all keys"
+        ) from None
+    if result.ending:
+        await wait_for_key_deletion(caller, info.lease, [group], caller.seconds(timeout))
+    return info
