@@ -1,0 +1,172 @@
+"""A storage for the `limits` package, which Flask-Limiter uses. Importing it registers
+``kvorum://``.
+"""
+
+import hashlib
+import math
+import struct
+import time
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+from kvorum._blocking_client import Client
+from kvorum._errors import Conflict, InvalidRequest, KvorumError, OutOfBounds
+from kvorum._types import Item
+
+try:
+    from limits.errors import ConfigurationError
+    from limits.storage import MovingWindowSupport, SlidingWindowCounterSupport, Storage
+except ImportError as error:
+    raise ImportError("kvorum.limits needs an extra: pip install 'kvorum[limits]'") from error
+
+__all__ = ["KvorumStorage"]
+
+_PREFIX = b"limits/"
+_NAME_BYTES_MAX = 200
+_HIT = struct.Struct(">dQ")
+"""The time and the cost of a hit in a moving window."""
+
+
+class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
+    """Stores rate limits in expiring keys under ``limits/``.
+
+    Args:
+        uri: ``kvorum://[user:password@][host:port,...][/namespace]``.
+        wrap_exceptions: Raise `limits.errors.StorageError` instead of a `KvorumError`.
+        options: Further arguments of `Client`.
+
+    Attributes:
+        client: The `Client`, which connects on first use.
+    """
+
+    STORAGE_SCHEME = ["kvorum"]  # noqa: RUF012 - the base class declares an instance variable
+
+    def __init__(
+        self, uri: str = "kvorum://", wrap_exceptions: bool = False, **options: Any
+    ) -> None:
+        super().__init__(uri, wrap_exceptions)
+        parts = urlsplit(uri)
+        if parts.query or parts.fragment:
+            raise ConfigurationError("a kvorum:// URI cannot contain ? or #; use storage options")
+        given = {
+            "endpoints": parts.netloc.rpartition("@")[2],
+            "user": parts.username,
+            "password": parts.password,
+            "namespace": parts.path.strip("/"),
+        }
+        options = {name: unquote(text) for name, text in given.items() if text} | options
+        try:
+            self.client = Client(**options)
+        except InvalidRequest as error:
+            raise ConfigurationError(str(error)) from None
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        """The errors that `wrap_exceptions` converts."""
+        return KvorumError
+
+    def check(self) -> bool:
+        """Return whether the partitions respond."""
+        try:
+            list(self.client.scan(prefix=_PREFIX, limit=1))
+        except KvorumError:
+            return False
+        return True
+
+    def reset(self) -> int:
+        """Delete all limits, and return the number of deleted keys."""
+        return self.client.delete_range(prefix=_PREFIX).deleted
+
+    def clear(self, key: str) -> None:
+        """Delete a fixed or moving window."""
+        self.client.delete(_stored(key))
+        self.client.delete(_stored(key, "moving"))
+
+    # --- Fixed window ---
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        """Add to a window, which starts with its first hit, and return its count."""
+        return self.client.increment(_stored(key), amount, ttl=expiry)
+
+    def get(self, key: str) -> int:
+        """Return the count of a window."""
+        return self._count(_stored(key))
+
+    def get_expiry(self, key: str) -> float:
+        """Return the Unix time at which a window ends."""
+        item = self.client.get(_stored(key))
+        lease = self.client.lease_info(item.lease, of_key=item.key) if item and item.lease else None
+        return time.time() + (lease.remaining if lease else 0)
+
+    def _count(self, stored: bytes) -> int:
+        item = self.client.get(stored)
+        return 0 if item is None else int(item.value)
+
+    # --- Moving window ---
+
+    def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        """Record a hit if the last `expiry` seconds have capacity for it."""
+        stored = _stored(key, "moving")
+        item = self.client.get(stored)
+        # Each conflict is another accepted hit, so some client always makes progress.
+        while True:
+            hits = [*_recent_hits(item, expiry), (time.time(), amount)]
+            if sum(cost for _, cost in hits) > limit:
+                return False
+            if amount <= 0:
+                return True
+            value = b"".join(_HIT.pack(*hit) for hit in hits)
+            try:
+                self.client.compare_and_set(stored, value, expected=item, ttl=expiry)
+            except Conflict as conflict:
+                item = conflict.current
+            else:
+                return True
+
+    def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        """Return the time of a window's oldest hit, and its count."""
+        hits = _recent_hits(self.client.get(_stored(key, "moving")), expiry)
+        return min((at for at, _ in hits), default=time.time()), sum(cost for _, cost in hits)
+
+    # --- Sliding window counter ---
+
+    def acquire_sliding_window_entry(
+        self, key: str, limit: int, expiry: int, amount: int = 1
+    ) -> bool:
+        """Count a hit if the weighted sum of the last two windows has capacity for it."""
+        previous, current, remaining = _sliding_windows(key, expiry)
+        maximum = limit - math.floor(self._count(previous) * remaining / expiry)
+        try:
+            self.client.increment(current, amount, maximum=maximum, ttl=2 * expiry)
+        except OutOfBounds:
+            return False
+        return True
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        """Return the count and the remaining seconds of the previous and the current window."""
+        previous, current, remaining = _sliding_windows(key, expiry)
+        count = self._count(previous)
+        return count, remaining if count else 0.0, self._count(current), remaining + expiry
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        """Delete the previous and the current window."""
+        for stored in _sliding_windows(key, expiry)[:2]:
+            self.client.delete(stored)
+
+
+def _stored(key: str, window: str | int = "fixed") -> bytes:
+    name = key.encode(errors="surrogatepass")
+    if len(name) > _NAME_BYTES_MAX:  # a key can contain any text from a request
+        name = name[:_NAME_BYTES_MAX] + hashlib.sha256(name).hexdigest().encode()
+    return _PREFIX + name + f"/{window}".encode()
+
+
+def _recent_hits(item: Item | None, expiry: int) -> list[tuple[float, int]]:
+    start = time.time() - expiry
+    return [(at, cost) for at, cost in _HIT.iter_unpack(item.value if item else b"") if at > start]
+
+
+def _sliding_windows(key: str, expiry: int) -> tuple[bytes, bytes, float]:
+    """Return the keys of the previous and the current window, and the seconds until the next."""
+    number, elapsed = divmod(time.time(), expiry)
+    return _stored(key, int(number) - 1), _stored(key, int(number)), expiry - elapsed
