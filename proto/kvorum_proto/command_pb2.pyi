@@ -307,16 +307,18 @@ class DeleteRange(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., previous: bool = ..., atomic: bool = ...) -> None: ...
 
 class Increment(_message.Message):
-    __slots__ = ("key", "by", "minimum", "maximum")
+    __slots__ = ("key", "by", "minimum", "maximum", "ttl_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     MINIMUM_FIELD_NUMBER: _ClassVar[int]
     MAXIMUM_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     by: int
     minimum: int
     maximum: int
-    def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., minimum: _Optional[int] = ..., maximum: _Optional[int] = ...) -> None: ...
+    ttl_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., minimum: _Optional[int] = ..., maximum: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class Txn(_message.Message):
     __slots__ = ("compares", "success", "failure")
@@ -425,16 +427,20 @@ class TransactionId(_message.Message):
     def __init__(self, number: _Optional[bytes] = ..., primary: _Optional[int] = ..., not_after: _Optional[int] = ...) -> None: ...
 
 class TransactionPart(_message.Message):
-    __slots__ = ("reads", "scans", "writes", "everything")
+    __slots__ = ("reads", "scans", "writes", "everything", "first_suffix", "owner")
     READS_FIELD_NUMBER: _ClassVar[int]
     SCANS_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
     EVERYTHING_FIELD_NUMBER: _ClassVar[int]
+    FIRST_SUFFIX_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     reads: _containers.RepeatedCompositeFieldContainer[KeyRead]
     scans: _containers.RepeatedCompositeFieldContainer[RangeRead]
     writes: _containers.RepeatedCompositeFieldContainer[Operation]
     everything: bool
-    def __init__(self, reads: _Optional[_Iterable[_Union[KeyRead, _Mapping]]] = ..., scans: _Optional[_Iterable[_Union[RangeRead, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., everything: bool = ...) -> None: ...
+    first_suffix: int
+    owner: int
+    def __init__(self, reads: _Optional[_Iterable[_Union[KeyRead, _Mapping]]] = ..., scans: _Optional[_Iterable[_Union[RangeRead, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., everything: bool = ..., first_suffix: _Optional[int] = ..., owner: _Optional[int] = ...) -> None: ...
 
 class KeyRead(_message.Message):
     __slots__ = ("key", "mod_revision")

@@ -92,3 +92,5 @@ FORMAT_4_LEVEL: Final = 7
 """Rows are marked as format 4, so that 0.4 rejects a state that it would apply differently."""
 SWEEP_BUDGET_LEVEL: Final = 7
 """A sweep leaves ``range_keys_max`` to the other deletes of its txn, and is limited in bytes."""
+WRITE_OPTIONS_LEVEL: Final = 7
+"""The writes of a transaction can have a TTL or a lease, or be sequential."""

@@ -1,6 +1,6 @@
 """Classifies txns, for the client and the server."""
 
-from kvorum_proto.command_pb2 import Txn
+from kvorum_proto.command_pb2 import TransactionPart, Txn
 
 
 def is_read_only(txn: Txn) -> bool:
@@ -9,3 +9,12 @@ def is_read_only(txn: Txn) -> bool:
         is_read_only(operation.txn) if operation.HasField("txn") else operation.HasField("range")
         for operation in txn.success[:] + txn.failure[:]
     )
+
+
+def has_write_options(part: TransactionPart) -> bool:
+    """Return whether `part` needs ``WRITE_OPTIONS_LEVEL``."""
+    for write in part.writes:
+        put = write.put
+        if put.ttl_ms or put.lease or put.ignore_lease or put.sequential or write.increment.ttl_ms:
+            return True
+    return False

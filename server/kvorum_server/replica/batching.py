@@ -36,7 +36,9 @@ from kvorum_proto.levels import (
     TIMELINE_LEVEL,
     USER_LIMITS_LEVEL,
     USERS_LEVEL,
+    WRITE_OPTIONS_LEVEL,
 )
+from kvorum_proto.wire.txns import has_write_options
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.admission import check_command_lengths
@@ -325,6 +327,10 @@ def _check_level(submission: Submission, level: int) -> Error | None:
         return _needs_level("request ids", REQUEST_IDS_LEVEL, level)
     if level < FENCED_COMMANDS_LEVEL and submission.HasField("within"):
         return _needs_level("fenced commands", FENCED_COMMANDS_LEVEL, level)
+    if level < WRITE_OPTIONS_LEVEL:
+        arm = submission.WhichOneof("command")
+        if arm in ("prepare", "decide") and has_write_options(getattr(submission, arm).part):
+            return _needs_level("TTLs, leases and jobs in transactions", WRITE_OPTIONS_LEVEL, level)
     return None
 
 

@@ -147,7 +147,7 @@ class Admission:
 
     # --- Checks by command ---
 
-    def _put(self, put: Put) -> None:
+    def _put(self, put: Put, in_transaction: bool = False) -> None:
         key, value = put.key, put.value
         self._key(key, SEQUENTIAL_DIGITS if put.sequential else 0)
         _at_most(self._config.value_bytes_max, "value_bytes_max", len(value), "bytes of value")
@@ -157,7 +157,7 @@ class Admission:
                 "ignore_value cannot be combined with a value; omit the value to keep the "
                 "current one"
             )
-        if put.ignore_lease and (put.lease or put.ttl_ms):
+        if put.ignore_lease and (put.lease or (put.ttl_ms and not in_transaction)):
             raise _invalid(
                 "ignore_lease cannot be combined with lease or ttl; omit them to keep the "
                 "key's current lease"
@@ -185,8 +185,12 @@ class Admission:
         if not delete.range_end:
             _reject_reserved(delete.key)
 
-    def _increment(self, increment: Increment) -> None:
+    def _increment(self, increment: Increment, in_transaction: bool = False) -> None:
         self._key(increment.key)
+        if increment.ttl_ms:
+            if not in_transaction:
+                raise _invalid("an increment accepts ttl_ms only in a transaction; omit it")
+            self._ttl(increment.ttl_ms)
         bounded = increment.HasField("minimum") and increment.HasField("maximum")
         if bounded and increment.minimum > increment.maximum:
             raise _invalid(
@@ -288,23 +292,27 @@ class Admission:
             match operation.WhichOneof("operation"):
                 case "put":
                     key = operation.put.key
-                    self._put(operation.put)
-                    if Put(key=key, value=operation.put.value) != operation.put:
-                        raise _invalid(
-                            "a put in a transaction accepts only a key and a value; omit the "
-                            "lease, the ttl and all other options"
-                        )
+                    self._transaction_put(operation.put)
+                    if operation.put.sequential:
+                        continue
                 case "delete":
                     key = operation.delete.key
                     self._delete(operation.delete)
                 case "increment":
                     key = operation.increment.key
-                    self._increment(operation.increment)
+                    self._increment(operation.increment, in_transaction=True)
                 case _:
                     raise _unsupported_write()
             if key in written:
                 raise duplicate_key()
             written.add(key)
+
+    def _transaction_put(self, put: Put) -> None:
+        self._put(put, in_transaction=True)
+        if put.previous or put.ignore_value:
+            raise _invalid("a put in a transaction cannot have previous or ignore_value; omit them")
+        if put.sequential and (put.lease or put.ttl_ms):
+            raise _invalid("a sequential put in a transaction cannot expire; omit lease and ttl")
 
     # --- Shared ---
 

@@ -1,7 +1,7 @@
 """The locks that prepared transactions hold until they finish.
 
 A prepared transaction holds an *exclusive* lock on every key that it will write and a *shared* lock
-on every key and range that it has read.
+on every key and range that it has read. A sequential put locks every key that it may create.
 
 Locks block not only other transactions, but also plain puts and gets. A conflicting request is
 rejected as LOCKED instead of waiting, so deadlocks are impossible. If a lease expires, the deletion
@@ -42,7 +42,7 @@ class LockTable:
     True
     """
 
-    __slots__ = ("_readers", "_scans", "_since", "_writers", "held")
+    __slots__ = ("_appends", "_readers", "_scans", "_since", "_writers", "held")
 
     def __init__(self) -> None:
         self.held: dict[bytes, TransactionPart] = {}
@@ -55,6 +55,8 @@ class LockTable:
         self._readers: dict[bytes, set[bytes]] = {}
         self._scans: list[tuple[bytes, bytes, bytes]] = []
         """(transaction, first key, range end) of each shared range lock."""
+        self._appends: list[tuple[bytes, bytes, bytes]] = []
+        """The same for the exclusive range locks of sequential puts."""
 
     # --- Acquire and release ---
 
@@ -68,8 +70,11 @@ class LockTable:
         assert number not in self.held, "the transaction already holds locks"
         self.held[number] = part
         self._since[number] = since
-        for operation in part.writes:
-            key = key_of(operation)
+        if part.first_suffix:
+            for prefix in sorted({one.put.key for one in part.writes if one.put.sequential}):
+                start, end = sequential_range(prefix, part.first_suffix)
+                self._appends.append((number, start, end))
+        for key in _written_keys(part):
             assert key not in self._writers, "the key already has an exclusive lock"
             self._writers[key] = number
         for read in part.reads:
@@ -82,8 +87,10 @@ class LockTable:
         """Release all locks of a transaction."""
         part = self.held.pop(number)
         del self._since[number]
-        for operation in part.writes:
-            del self._writers[key_of(operation)]
+        for key in _written_keys(part):
+            del self._writers[key]
+        if part.first_suffix:
+            self._appends = [append for append in self._appends if append[0] != number]
         for key in {read.key for read in part.reads}:
             readers = self._readers[key]
             readers.remove(number)
@@ -102,6 +109,8 @@ class LockTable:
         locks are ignored, because their transactions had not committed when the read started.
         """
         writer = self._writers.get(key)
+        if writer is None and self._appends:
+            writer = next(iter(self._appenders(key, b"")), None)
         # A write lock blocks reads because its transaction may already have committed in another
         # partition. If locks acquired after `asked_at` counted too, each retry could be blocked by
         # a newer one.
@@ -116,6 +125,7 @@ class LockTable:
         return (
             key not in self._writers
             and key not in self._readers
+            and not self._appenders(key, b"")
             and not any(is_in_range(key, start, end) for _, start, end in self._scans)
         )
 
@@ -127,14 +137,23 @@ class LockTable:
         # a transaction locks key A here and commits in another partition. Its client then writes
         # key B, before A is updated here. A range read would return the new B with the old A. To
         # keep range reads from starving, `lock_queue.py` gives them priority instead.
+        if self._appenders(start, range_end):
+            return False
         return not any(is_in_range(key, start, range_end) for key in self._writers)
+
+    def _appenders(self, start: bytes, range_end: bytes) -> list[bytes]:
+        return [
+            number
+            for number, first, end in self._appends
+            if is_in_range(start, first, end) or is_in_range(first, start, range_end)
+        ]
 
     def written_since(self, start: bytes, range_end: bytes) -> int:
         """Return when the oldest write lock on a key in [`start`, `range_end`) was acquired, in
         milliseconds on the group's clock. The range must contain such a lock.
         """
-        writers = self._writers.items()
-        return min(self._since[one] for key, one in writers if is_in_range(key, start, range_end))
+        writers = [one for key, one in self._writers.items() if is_in_range(key, start, range_end)]
+        return min(self._since[one] for one in writers + self._appenders(start, range_end))
 
     def prepared_until(self, log_time: int) -> Iterator[TransactionPart]:
         """Yield the read and write sets of each transaction that acquired its locks at or before
@@ -197,6 +216,15 @@ def yielded() -> Rejection:
     )
     rejection.error.has_yielded = True
     return rejection
+
+
+def sequential_range(prefix: bytes, first_suffix: int) -> tuple[bytes, bytes]:
+    """Return the range of the keys that a sequential put may create from `first_suffix` on."""
+    return prefix + b"%016x" % first_suffix, prefix + b"g"
+
+
+def _written_keys(part: TransactionPart) -> list[bytes]:
+    return [key_of(write) for write in part.writes if not write.put.sequential]
 
 
 def key_of(operation: Operation) -> bytes:

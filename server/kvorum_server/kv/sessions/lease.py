@@ -16,7 +16,7 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import NamedTuple
 
-from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Submission
+from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Put, Submission
 from kvorum_proto.levels import DISTINCT_IDS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
@@ -126,6 +126,8 @@ class LeaseTable:
         "_overlay",
         "_postponed",
         "_prefix",
+        "_reserved_keys",
+        "_reserved_ttls",
         "_space",
         "_undo",
         "_undo_keys",
@@ -162,6 +164,10 @@ class LeaseTable:
         """On the leader: the last log time at which a sweep delayed the following entries."""
         self._postponed: dict[int, int] = {}
         """The earliest expiry of each lease whose grant was delayed. Only ``due`` uses it."""
+        self._reserved_keys: dict[int, int] = {}
+        """The number of keys that prepared transactions will attach, by lease."""
+        self._reserved_ttls: dict[int, int] = {}
+        """The number of TTLs that prepared transactions will set, by user."""
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
@@ -247,9 +253,14 @@ class LeaseTable:
 
         Raises Rejection if the id exists or a lease limit is reached.
         """
-        if identity in self._leases:
+        if self._is_taken(identity):
             raise Rejection(ErrorCode.LEASE_EXISTS, f"lease {identity} exists; choose another id")
-        if len(self._leases) >= self._leases_max:
+        self.check_capacity(replaced)
+        return self.create(identity, ttl_ms, self.user, is_private=is_private)
+
+    def check_capacity(self, replaced: int) -> None:
+        """Raise Rejection if the group or the user cannot have another lease."""
+        if len(self._leases) + sum(self._reserved_ttls.values()) >= self._leases_max:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"the group has reached its limit of {self._leases_max} leases (leases_max); "
@@ -259,27 +270,43 @@ class LeaseTable:
         # The key leaves the lease `replaced`. A private one ends, so the count is unchanged.
         old = self._leases.get(replaced)
         is_refresh = old is not None and old.is_private and old.owner == self.user
-        if not is_refresh and 0 < self.user_leases_max <= self.owners.count(self.user):
+        owned = self.owners.count(self.user) + self._reserved_ttls.get(self.user, 0)
+        if not is_refresh and 0 < self.user_leases_max <= owned:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"this user has reached the limit of {self.user_leases_max} leases in the group "
                 "(user_leases_max); revoke some, or use fewer keys with a ttl",
             )
+
+    def create(self, identity: int, ttl_ms: int, owner: int, *, is_private: bool) -> int:
+        """Like ``grant``, without its checks."""
         if identity == 0:
             identity = self._choose()
         deadline = self.stamp + ttl_ms
-        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, 0, self.user))
+        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, 0, owner))
         if self.stamp < self.stalled_until:
             # The client could not renew the lease while it waited for this response.
             self._postponed[identity] = self.stalled_until + ttl_ms
         return identity
+
+    def reserve(self, put: Put, owner: int, change: int) -> None:
+        """Start (`change` is 1) or stop (-1) counting a prepared `put` against the limits."""
+        if put.lease or put.ttl_ms:
+            counts = self._reserved_keys if put.lease else self._reserved_ttls
+            name = put.lease or owner
+            if count := counts.pop(name, 0) + change:
+                counts[name] = count
+
+    def _is_taken(self, identity: int) -> bool:
+        # A prepared put must not find a new lease with the id of one that has ended.
+        return identity in self._leases or identity in self._reserved_keys
 
     def _choose(self) -> int:
         """Return an unused lease id, derived from the log entry's index and a counter.
 
         No earlier lease had this id, unless a client chose it.
         """
-        while self._next_identity in self._leases:
+        while self._is_taken(self._next_identity):
             self._next_identity += 1
         self._next_identity += 1
         return self._next_identity - 1
@@ -333,7 +360,7 @@ class LeaseTable:
                 "shared; grant a separate lease",
                 legacy_message=f"lease {identity} belongs to another key",
             )
-        if lease.keys >= self._keys_max:
+        if lease.keys + self._reserved_keys.get(identity, 0) >= self._keys_max:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"lease {identity} has reached its limit of {self._keys_max} keys "

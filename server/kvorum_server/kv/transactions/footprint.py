@@ -120,7 +120,8 @@ def footprint_of_command(submission: Submission) -> Footprint | None:
 def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[Span, bool]]:
     match arm:
         case "put" if step.put.sequential:
-            yield (step.put.key + b"0", step.put.key + b"g"), True  # any hexadecimal suffix
+            # Any hexadecimal suffix, and the prefix, which represents such a put in a transaction.
+            yield (step.put.key, step.put.key + b"g"), True
         case "put":
             yield (step.put.key, b""), True
         case "delete":

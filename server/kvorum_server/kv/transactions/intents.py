@@ -4,8 +4,10 @@ Preparing turns each write into an *intent*: a put or delete that has passed all
 cannot fail at commit. Its key is locked, so no other write can interfere before it is applied.
 """
 
+from itertools import zip_longest
+
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart
-from kvorum_server.kv.commands.locks import TO_THE_END, LockTable
+from kvorum_server.kv.commands.locks import TO_THE_END, LockTable, sequential_range
 from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import mod_revision
@@ -55,12 +57,41 @@ class Intents:
             if count != scan.count:
                 raise _conflict("a range")
 
-    def make(self, part: TransactionPart, budget: Budget) -> list[Operation]:
+    def make(self, part: TransactionPart, budget: Budget) -> TransactionPart:
         """Return the intents of `part`, with increments converted to puts. Raise Rejection for a
-        changed key, a conflicting lock or a failed increment.
+        changed key, a conflicting lock, a failed increment or an exceeded limit.
         """
         self.validate(part, budget)
-        return [self._intent(operation) for operation in part.writes]
+        intents = TransactionPart()
+        try:
+            for operation in part.writes:
+                intent = self._intent(operation)
+                put = intent.put
+                if put.sequential:
+                    intents.first_suffix = self._versions.revision + 1
+                elif put.lease or put.ttl_ms:
+                    self._check_limits(put)
+                    intents.owner = self._leases.user
+                    self._leases.reserve(put, intents.owner, 1)  # for the following checks
+                intents.writes.append(intent)
+        finally:
+            self.reserve(intents, -1)
+        return intents
+
+    def reserve(self, intents: TransactionPart, change: int) -> None:
+        """Start (`change` is 1) or stop (-1) counting `intents` against the limits on leases."""
+        for intent in intents.writes:
+            self._leases.reserve(intent.put, intents.owner, change)
+
+    def _check_limits(self, put: Put) -> None:
+        if put.lease:
+            self._leases.check_key(put.lease, self._lease_of(put.key))
+        else:
+            self._leases.check_capacity(self._lease_of(put.key))
+
+    def _lease_of(self, key: bytes) -> int:
+        present = self._versions.head(key)
+        return 0 if present is None else lease_of(present)
 
     def check_leases(self, part: TransactionPart) -> None:
         """Raise a LOCKED error if a transaction reads or increments a key that is about to be
@@ -70,10 +101,10 @@ class Intents:
         if not self._leases:
             return
         # A locked key cannot be deleted, so one transaction after another could keep such a key
-        # alive by locking it. Puts and deletes need no check, because they detach the key from its
-        # lease.
+        # alive by locking it. The other writes detach the key from its lease.
         keys = [read.key for read in part.reads]
         keys += [write.increment.key for write in part.writes if write.HasField("increment")]
+        keys += [write.put.key for write in part.writes if write.put.ignore_lease]
         versions = [version for version in map(self._versions.head, keys) if version is not None]
         for scan in part.scans:
             rows = self._versions.scan(scan.key, scan.range_end, values=False)
@@ -92,7 +123,14 @@ class Intents:
     def _intent(self, operation: Operation) -> Operation:
         match operation.WhichOneof("operation"):
             case "put":
-                self._locks.check_write(operation.put.key)
+                put = operation.put
+                if put.sequential:
+                    start, end = sequential_range(put.key, self._versions.revision + 1)
+                    self._locks.check_write_range(start, end)
+                    return operation
+                self._locks.check_write(put.key)
+                if put.ignore_lease:
+                    return self._keeping_lease(put.key, put.value, put.ttl_ms)
                 return operation
             case "delete":
                 self._locks.check_write(operation.delete.key)
@@ -101,7 +139,7 @@ class Intents:
                 key = operation.increment.key
                 self._locks.check_write(key)
                 number, _ = self._operations.sum_of(operation.increment)
-                return Operation(put=Put(key=key, value=b"%d" % number, ignore_lease=True))
+                return self._keeping_lease(key, b"%d" % number, operation.increment.ttl_ms)
             case _:
                 raise Rejection(
                     ErrorCode.MALFORMED,
@@ -109,22 +147,44 @@ class Intents:
                     legacy_message="a transaction puts, deletes and increments",
                 )
 
+    def _keeping_lease(self, key: bytes, value: bytes, first_ttl_ms: int) -> Operation:
+        if first_ttl_ms and self._versions.head(key) is None:
+            return Operation(put=Put(key=key, value=value, ttl_ms=first_ttl_ms))
+        return Operation(put=Put(key=key, value=value, ignore_lease=True))
+
     def write(self, part: TransactionPart) -> None:
-        """Apply the puts and deletes of a committed transaction. `part` holds the transaction's
-        reads and writes in this Raft group.
-        """
-        versions = self._versions
+        """Apply the intents of a committed transaction. All named keys share one revision."""
+        versions, expired = self._versions, []
         for operation in part.writes:
+            put = operation.put
             if operation.HasField("delete"):
                 versions.delete(operation.delete.key)
-                continue
-            put, lease = operation.put, 0
-            # A put detaches the key from its lease. An increment must keep the lease, so `_intent`
-            # has converted it to a put with `ignore_lease`.
-            if put.ignore_lease:
-                present = versions.head(put.key)
-                lease = 0 if present is None else lease_of(present)
-            versions.put(put.key, put.value, lease)
+            elif not put.sequential:
+                lease = put.lease
+                if put.ignore_lease:
+                    lease = self._lease_of(put.key)
+                elif put.ttl_ms:
+                    lease = self._leases.create(0, put.ttl_ms, part.owner, is_private=True)
+                elif lease and self._leases.find(lease) is None:  # it ended after the prepare
+                    lease = 0
+                    expired.append(put.key)
+                versions.put(put.key, put.value, lease)
+        if expired:
+            versions.commit()
+            for key in expired:
+                versions.delete(key)
+        if part.first_suffix:
+            self._append([one.put for one in part.writes if one.put.sequential])
+
+    def _append(self, puts: list[Put]) -> None:
+        """Write the n-th put of every prefix at the n-th next revision, which is its suffix."""
+        by_prefix: dict[bytes, list[Put]] = {}
+        for put in puts:
+            by_prefix.setdefault(put.key, []).append(put)
+        for row in zip_longest(*by_prefix.values()):
+            suffix = b"%016x" % (self._versions.commit() + 1)
+            for put in filter(None, row):
+                self._versions.put(put.key + suffix, put.value)
 
 
 def _conflict(what: str) -> Rejection:

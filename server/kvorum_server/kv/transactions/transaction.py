@@ -28,7 +28,6 @@ from kvorum_proto.command_pb2 import (
     ErrorCode,
     Finish,
     Forget,
-    Operation,
     PreCommit,
     Prepare,
     Recover,
@@ -128,6 +127,7 @@ class Transactions:
         for number, prepared, part in sorted(self._load_prepared(), key=lambda row: row[1].since):
             self._prepared[number] = prepared
             locks.add(number, part, prepared.since)
+            self.intents.reserve(part, 1)
         self._decisions = Decisions(
             space=space,
             overlay=overlay,
@@ -188,17 +188,17 @@ class Transactions:
                 legacy_message="the time of the transaction was over",
             )
         self._check_capacity()
-        kept = Prepare(transaction=identity)
+        kept = Prepare(transaction=identity, part=self._make_intents(prepare.part, budget))
         kept.part.everything = prepare.part.everything
         kept.part.reads.extend(prepare.part.reads)
         kept.part.scans.extend(prepare.part.scans)
-        kept.part.writes.extend(self._make_intents(prepare.part, budget))
         if prepare.participants:
             self._phases.begin(prepare, self.stamp)
         if self._versions.timeline.time_us:
             kept.author.CopyFrom(self._author(identity))
         self._prepared[identity.number] = Prepared(identity, self.stamp, kept.author)
         self.locks.add(identity.number, kept.part, self.stamp)
+        self.intents.reserve(kept.part, 1)
         row = PREPARED_ROW.pack(self.stamp) + kept.SerializeToString(deterministic=True)
         self._overlay.put(self._prepared_prefix + identity.number, row)
         result.done.SetInParent()
@@ -209,7 +209,7 @@ class Transactions:
             user=timeline.author.user, transaction=identity.number, started_us=timeline.time_us
         )
 
-    def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
+    def _make_intents(self, part: TransactionPart, budget: Budget) -> TransactionPart:
         """Return the writes of `part`, with increments converted to puts. Raise Rejection if the
         transaction cannot commit now.
         """
@@ -250,6 +250,7 @@ class Transactions:
             self._versions.timeline.author = author
             self.intents.write(part)
             self.queue.record_commit(number, part, self.stamp - since)
+        self.intents.reserve(part, -1)
         return self._phases.end(number)
 
     # --- Three-phase commit ---
@@ -383,7 +384,7 @@ class Transactions:
                 self._check_capacity()
             # This validates the reads in this group. The reads in the other groups are still valid,
             # because those groups have locked the keys.
-            part = TransactionPart(writes=self._make_intents(decide.part, budget))
+            part = self._make_intents(decide.part, budget)
         except Rejection:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
             raise

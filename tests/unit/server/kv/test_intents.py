@@ -35,7 +35,7 @@ def test_increment_becomes_put_that_keeps_lease(harness: Harness) -> None:
         writes=[Operation(increment=Increment(key=b"count", by=3)), delete],
     )
     put = Operation(put=Put(key=b"count", value=b"10", ignore_lease=True))
-    assert intents_of(harness).make(part, Budget(Config())) == [put, delete]
+    assert intents_of(harness).make(part, Budget(Config())).writes == [put, delete]
     assert harness.get(b"count") == b"7", "intents change nothing before they are written"
 
 
