@@ -34,52 +34,83 @@ except KeyboardInterrupt:  # Ctrl-C during the imports; there is nothing to clea
 PROGRAM = "kvorum"
 GARBAGE_AFTER_OBJECTS = 100_000
 """The net number of allocations that triggers a garbage collection."""
-COMMANDS = {
-    "up": "kvorum_cli.commands.up",
-    "down": "kvorum_cli.commands.up",
-    "grow": "kvorum_cli.commands.grow",
-    "put": "kvorum_cli.commands.kv",
-    "get": "kvorum_cli.commands.kv",
-    "delete": "kvorum_cli.commands.kv",
-    "scan": "kvorum_cli.commands.kv",
-    "cas": "kvorum_cli.commands.kv",
-    "incr": "kvorum_cli.commands.kv",
-    "txn": "kvorum_cli.commands.txn",
-    "ls": "kvorum_cli.commands.browse",
-    "du": "kvorum_cli.commands.browse",
-    "history": "kvorum_cli.commands.browse",
-    "revert": "kvorum_cli.commands.revert",
-    "export": "kvorum_cli.commands.export",
-    "import": "kvorum_cli.commands.importing",
-    "watch": "kvorum_cli.commands.watch",
-    "counter": "kvorum_cli.commands.counter",
-    "lock": "kvorum_cli.commands.lock",
-    "elect": "kvorum_cli.commands.elect",
-    "queue": "kvorum_cli.commands.queue",
-    "lease": "kvorum_cli.commands.lease",
-    "status": "kvorum_cli.commands.cluster",
-    "ring": "kvorum_cli.commands.ring",
-    "cluster": "kvorum_cli.commands.cluster",
-    "member": "kvorum_cli.commands.member",
-    "user": "kvorum_cli.commands.users",
-    "role": "kvorum_cli.commands.users",
-    "auth": "kvorum_cli.commands.users",
-    "whoami": "kvorum_cli.commands.users",
-    "cert": "kvorum_cli.commands.cert",
-    "transactions": "kvorum_cli.commands.transactions",
-    "compact": "kvorum_cli.commands.cluster",
-    "verify": "kvorum_cli.commands.verify",
-    "doctor": "kvorum_cli.commands.doctor",
-    "backup": "kvorum_cli.commands.backup",
-    "mirror": "kvorum_cli.commands.mirror",
-    "bench": "kvorum_cli.commands.bench",
-    "completion": "kvorum_cli.commands.completion",
+SECTIONS = {
+    "Keys": {
+        "put": "kvorum_cli.commands.kv",
+        "get": "kvorum_cli.commands.kv",
+        "delete": "kvorum_cli.commands.kv",
+        "scan": "kvorum_cli.commands.kv",
+        "cas": "kvorum_cli.commands.kv",
+        "incr": "kvorum_cli.commands.kv",
+        "txn": "kvorum_cli.commands.txn",
+        "ls": "kvorum_cli.commands.browse",
+        "du": "kvorum_cli.commands.browse",
+        "watch": "kvorum_cli.commands.watch",
+    },
+    "Locks and coordination": {
+        "lock": "kvorum_cli.commands.lock",
+        "elect": "kvorum_cli.commands.elect",
+        "queue": "kvorum_cli.commands.queue",
+        "counter": "kvorum_cli.commands.counter",
+        "lease": "kvorum_cli.commands.lease",
+    },
+    "History and copies": {
+        "history": "kvorum_cli.commands.browse",
+        "revert": "kvorum_cli.commands.revert",
+        "export": "kvorum_cli.commands.export",
+        "import": "kvorum_cli.commands.importing",
+        "backup": "kvorum_cli.commands.backup",
+        "mirror": "kvorum_cli.commands.mirror",
+        "compact": "kvorum_cli.commands.cluster",
+    },
+    "Local cluster": {
+        "up": "kvorum_cli.commands.up",
+        "down": "kvorum_cli.commands.up",
+        "grow": "kvorum_cli.commands.grow",
+    },
+    "Cluster administration": {
+        "status": "kvorum_cli.commands.cluster",
+        "doctor": "kvorum_cli.commands.doctor",
+        "member": "kvorum_cli.commands.member",
+        "cluster": "kvorum_cli.commands.cluster",
+        "ring": "kvorum_cli.commands.ring",
+        "transactions": "kvorum_cli.commands.transactions",
+        "verify": "kvorum_cli.commands.verify",
+    },
+    "Security": {
+        "user": "kvorum_cli.commands.users",
+        "role": "kvorum_cli.commands.users",
+        "auth": "kvorum_cli.commands.users",
+        "whoami": "kvorum_cli.commands.users",
+        "cert": "kvorum_cli.commands.cert",
+    },
+    "Tools": {
+        "bench": "kvorum_cli.commands.bench",
+        "completion": "kvorum_cli.commands.completion",
+    },
 }
-"""Maps each command name to the module that defines the command, in the order of ``--help``."""
+"""The headings of ``--help``, each with its commands and the modules that define them."""
+COMMANDS = {name: module for section in SECTIONS.values() for name, module in section.items()}
+
+
+class RootGroup(CommandGroup):
+    """The ``kvorum`` command itself."""
+
+    def format_commands(self, _context: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands under their headings, aligned across all sections."""
+        width = max(map(len, COMMANDS))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl(
+                    [
+                        (name.ljust(width), self.commands[name].get_short_help_str(formatter.width))
+                        for name in names
+                    ]
+                )
 
 
 @click.group(
-    cls=CommandGroup,
+    cls=RootGroup,
     commands=LazyCommands(COMMANDS),
     context_settings={"help_option_names": ["--help", "-h"]},
 )

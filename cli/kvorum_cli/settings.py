@@ -41,6 +41,7 @@ from kvorum_cli.exits import OutputClosed, stop_for
 from kvorum_cli.passwords import STANDARD_INPUT, read_password
 from kvorum_cli.views.output import write_note
 from kvorum_proto.net.endpoints import parse_endpoint
+from kvorum_proto.times import parse_seconds
 from kvorum_proto.user_files import expand_home
 
 if TYPE_CHECKING:
@@ -274,7 +275,7 @@ def _show_version(context: click.Context, _parameter: click.Parameter, value: bo
 
 
 @functools.cache
-def _global_options() -> tuple[click.Parameter, ...]:
+def _global_options(waits_for: str = "") -> tuple[click.Parameter, ...]:
     """Return the global options, which are cached because creating them is slow."""
     return (
         click.Option(
@@ -304,7 +305,7 @@ def _global_options() -> tuple[click.Parameter, ...]:
         *_tls_options(),
         *_login_options(),
         _namespace_option(),
-        _timeout_option(),
+        _timeout_option(waits_for),
         click.Option(
             ["--output", "-o"],
             type=click.Choice(["text", "json"]),
@@ -361,14 +362,16 @@ def _namespace_option() -> click.Parameter:
     )
 
 
-def _timeout_option() -> click.Parameter:
+def _timeout_option(waits_for: str) -> click.Parameter:
+    description = "Timeout for each request, such as 500ms or 1m. [5s]"
+    if waits_for:
+        description = f"Time to wait for {waits_for} [no limit], and for each request [5s]."
     return click.Option(
         ["--timeout"],
         type=Seconds(),
-        metavar="SECONDS",
         expose_value=False,
         callback=_remember("timeout"),
-        help="Timeout for each request. [5]",
+        help=description,
     )
 
 
@@ -458,7 +461,7 @@ class LeaseId(Number):
 class Seconds(_FloatType):
     """A click type for a positive duration in seconds. If `zero` is true, 0 is accepted too."""
 
-    name = "seconds"
+    name = "duration"
 
     def __init__(self, maximum: float = math.inf, *, zero: bool = False) -> None:
         self.maximum = maximum
@@ -469,9 +472,9 @@ class Seconds(_FloatType):
     ) -> float:
         """Parse the duration and check its bounds."""
         try:
-            seconds = float(value)
-        except ValueError:
-            self.fail(f"{value!r} is not a number", parameter, context)
+            seconds = parse_seconds(str(value))
+        except ValueError as error:
+            self.fail(str(error), parameter, context)
         if not (0 < seconds < math.inf or (self.zero and seconds == 0)):
             bound = "at least 0" if self.zero else "more than 0"
             self.fail(f"{seconds:g} must be {bound} seconds", parameter, context)
@@ -481,14 +484,15 @@ class Seconds(_FloatType):
 
 
 class Command(click.Command):
-    """A click command that also accepts the CLI's global options and shows usage examples in its
-    ``--help`` output.
+    """A command with the global options and examples.
+
+    `waits_for` names what the command waits for indefinitely unless ``--timeout`` is given.
     """
 
-    def __init__(self, *args: Any, examples: str = "", **kwargs: Any) -> None:
+    def __init__(self, *args: Any, examples: str = "", waits_for: str = "", **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.examples = examples
-        self.global_options = _global_options()
+        self.global_options = _global_options(waits_for)
         self.params.extend(self.global_options)
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:

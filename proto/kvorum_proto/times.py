@@ -1,4 +1,4 @@
-"""Parses and formats the wall-clock times of revisions."""
+"""Parses and formats durations and the wall-clock times of revisions."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -7,12 +7,29 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND = timedelta(microseconds=1)
 
 _UNITS = {
+    "ms": 0.001,
     **dict.fromkeys(("s", "sec", "second", "seconds"), 1),
     **dict.fromkeys(("m", "min", "minute", "minutes"), 60),
     **dict.fromkeys(("h", "hour", "hours"), 3600),
     **dict.fromkeys(("d", "day", "days"), 86400),
 }
 _AMOUNT = re.compile(rf"(\d+(?:\.\d+)?) *({'|'.join(_UNITS)})(?![a-z]) *")
+
+
+def parse_seconds(text: str) -> float:
+    """Return a duration in seconds, which is also the default unit.
+
+    >>> [parse_seconds(text) for text in ("1.5", "250ms", "1m", "1h30m", "2 days")]
+    [1.5, 0.25, 60.0, 5400.0, 172800.0]
+    """
+    if re.fullmatch(f"(?:{_AMOUNT.pattern})+", text):
+        return sum(float(number) * _UNITS[unit] for number, unit in _AMOUNT.findall(text))
+    try:
+        return float(text)
+    except ValueError:
+        raise ValueError(
+            f"{text!r} is not a duration; give seconds, or units as in 500ms, 90s, 1h30m or 2d"
+        ) from None
 
 
 def parse_time(value: datetime | timedelta | str) -> datetime:
@@ -26,8 +43,7 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
     moment = value
     try:
         if isinstance(moment, str) and re.fullmatch(f"(?:{_AMOUNT.pattern})+ago", moment):
-            amounts = _AMOUNT.findall(moment)
-            moment = timedelta(seconds=sum(float(n) * _UNITS[unit] for n, unit in amounts))
+            moment = timedelta(seconds=parse_seconds(moment.removesuffix("ago")))
         # ISO 8601 allows 20260301, but that may be a revision.
         elif isinstance(moment, str) and not moment.isdigit():
             moment = datetime.fromisoformat(moment)

@@ -44,6 +44,7 @@ CLIENT_VARIABLES = frozenset(
         "KVORUM_EVENT_KEY",
         "KVORUM_EVENT_KIND",
         "KVORUM_EVENT_REVISION",
+        "KVORUM_FENCES",
         "KVORUM_FENCING_TOKEN",
         "KVORUM_JOB",
         "KVORUM_NAMESPACE",

@@ -253,7 +253,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     examples="""
     kvorum backup restore nightly.kvb --data ./new && kvorum up --data ./new
     kvorum backup restore nightly.kvb --data ./new --nodes 3
-    kvorum backup restore nightly.kvb --data /var/lib/kvorum/data --name n1 --token 2026-11-23
+    kvorum backup restore nightly.kvb --data /var/lib/kvorum/data --name n1 --token 2026-11-23 \\
     --revision-min "$NOW" --initial-cluster n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400
     """,
 )

@@ -40,7 +40,6 @@ BAR_WIDTH = 24
     type=Seconds(SECONDS_MAX),
     default=10.0,
     show_default=True,
-    metavar="S",
     help="Duration of the measurement.",
 )
 @click.option(
@@ -64,7 +63,6 @@ BAR_WIDTH = 24
     type=Seconds(SECONDS_MAX, zero=True),
     default=1.0,
     show_default=True,
-    metavar="S",
     help="Duration of the warm-up.",
 )
 @click.option("--keep", is_flag=True, help="Do not delete the keys afterwards.")

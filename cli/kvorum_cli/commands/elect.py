@@ -13,7 +13,14 @@ import sys
 import click
 
 from kvorum import AsyncClient, Participant
-from kvorum_cli.commands.lock import command_argument, environment, taken, ttl_option, whoami
+from kvorum_cli.commands.lock import (
+    command_argument,
+    environment,
+    taken,
+    ttl_option,
+    wait_children_option,
+    whoami,
+)
 from kvorum_cli.commands.watch import ending_with_reader
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
@@ -24,6 +31,7 @@ from kvorum_cli.views.output import escape, json_field, name_of, write_json, wri
 
 @click.command(
     cls=Command,
+    waits_for="the leadership",
     examples="""
     kvorum elect scheduler -- ./scheduler
     kvorum elect scheduler --value 10.0.0.1:80 --again -- ./scheduler
@@ -33,17 +41,24 @@ from kvorum_cli.views.output import escape, json_field, name_of, write_json, wri
 @click.argument("name")
 @command_argument
 @ttl_option
+@wait_children_option
 @click.option(
     "--value", metavar="TEXT", help="Value to publish as leader. [user, host and process]"
 )
 @click.option("--again", is_flag=True, help="Campaign again after losing the leadership.")
 @click.option("--observe", is_flag=True, help="Print the leader, now and after every change.")
 def elect(
-    name: str, command: tuple[str, ...], ttl: float, value: str | None, again: bool, observe: bool
+    name: str,
+    command: tuple[str, ...],
+    ttl: float,
+    wait_children: bool,
+    value: str | None,
+    again: bool,
+    observe: bool,
 ) -> int:
     """Run COMMAND while this process is the leader.
 
-    One of the candidates for NAME is elected. Waits to be elected, for at most --timeout seconds if
+    One of the candidates for NAME is elected. Waits to be elected, for at most --timeout if
     given. COMMAND then runs as with 'kvorum lock': it is stopped if the leadership is lost, and the
     leadership is released when it exits.
     """
@@ -63,7 +78,9 @@ def elect(
             # fail early if the cluster is unreachable
             await client.election(name_of(name)).leader()
             retried_codes.update((Exit.LOST, Exit.UNAVAILABLE))
-        return await _lead(client, name, command, ttl, candidate, where=where)
+        return await _lead(
+            client, name, command, ttl, candidate, where=where, wait_children=wait_children
+        )
 
     while True:
         try:
@@ -81,6 +98,7 @@ async def _lead(
     value: bytes,
     *,
     where: ClusterEndpoints,
+    wait_children: bool,
 ) -> int:
     title = f"the leadership of {name!r}"
     election = client.election(name_of(name), ttl=ttl, timeout=settings().timeout)
@@ -89,6 +107,7 @@ async def _lead(
         command,
         name=title,
         ttl=ttl,
+        wait_children=wait_children,
         variables=lambda held: environment(held, where),
     )
 

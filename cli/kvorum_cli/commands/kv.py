@@ -17,8 +17,19 @@ from typing import Any
 
 import click
 
-from kvorum import AsyncClient, Conflict, Item, PutResult
+from kvorum import (
+    AsyncClient,
+    Conflict,
+    DeleteRange,
+    DeleteRangeResult,
+    Fence,
+    Item,
+    PutResult,
+    Txn,
+)
+from kvorum_cli.commands.txn_across import apply_txn
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.guarded.fences import holding_option
 from kvorum_cli.input_files import input_name, open_input
 from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
@@ -50,7 +61,6 @@ For a longer key or value, the message shows only the size.
 stale_option = click.option(
     "--stale",
     type=Seconds(zero=True),
-    metavar="SECONDS",
     help="Allow a read from any node that is at most this stale (0: no limit).",
 )
 
@@ -103,16 +113,22 @@ def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
     kvorum put picture --file ./picture.png
     kvorum put notes - < notes.txt
     kvorum put offset -- -5
-    kvorum put session/ada online --ttl 60
+    kvorum put session/ada online --ttl 1m
     """,
 )
 @_key_argument()
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the value from a file, '-' for standard input.")
-@click.option("--ttl", type=Seconds(), metavar="SECONDS", help="Delete KEY after this time.")
+@click.option("--ttl", type=Seconds(), help="Delete KEY after this time.")
 @click.option("--lease", type=LeaseId(), metavar="ID", help="Delete KEY when this lease ends.")
+@holding_option
 def put(
-    key: str, value: str | None, file: str | None, ttl: float | None, lease: int | None
+    key: str,
+    value: str | None,
+    file: str | None,
+    ttl: float | None,
+    lease: int | None,
+    holding: list[Fence] | None,
 ) -> None:
     """Set KEY to VALUE and print the new revision.
 
@@ -124,7 +140,10 @@ def put(
     if ttl is not None and lease is not None:
         raise click.UsageError("give either --ttl or --lease, not both")
     name = os.fsencode(key)
-    done = call(lambda client: client.put(name, content, ttl=ttl, lease=lease), quoted_key(key))
+    done = call(
+        lambda client: client.put(name, content, ttl=ttl, lease=lease, holding=holding),
+        quoted_key(key),
+    )
     _print_revision(done)
 
 
@@ -171,11 +190,14 @@ def get(key: str, raw: bool, at: int | datetime | None, stale: float | None) -> 
 @click.argument("key", required=False)
 @click.option("--prefix", metavar="PREFIX", help="Delete all keys with this prefix.")
 @click.option("--range-end", metavar="KEY", help="Delete from KEY up to this key (exclusive).")
-def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
+@holding_option
+def delete(
+    key: str | None, prefix: str | None, range_end: str | None, holding: list[Fence] | None
+) -> None:
     """Delete KEY, or a range of keys.
 
     A large range is deleted in batches. After an error, only some keys may have been deleted; run
-    the command again.
+    the command again. With --holding, the range is deleted atomically, as in a txn.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
@@ -184,15 +206,21 @@ def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
     if prefix == "":
         raise click.UsageError("an empty --prefix would delete every key: give a non-empty prefix")
     if key is not None and range_end is None:
-        _delete_one(key)
+        _delete_one(key, holding)
         return
-    if prefix is not None:
-        deletion = call(lambda client: client.delete_range(prefix=os.fsencode(prefix)))
-    else:
-        assert key is not None, "either a key or a prefix"
-        assert range_end is not None, "one key was handled above"
-        start, end = os.fsencode(key), os.fsencode(range_end)
-        deletion = call(lambda client: client.delete_range(start, end))
+    start, end, below = (
+        None if one is None else os.fsencode(one) for one in (key, range_end, prefix)
+    )
+
+    async def delete_range(client: AsyncClient) -> DeleteRangeResult:
+        if holding is None:
+            return await client.delete_range(start=start, end=end, prefix=below)
+        program = Txn(then=(DeleteRange(start=start, end=end, prefix=below),))
+        (result,) = (await apply_txn(client, program, holding)).results
+        assert isinstance(result, DeleteRangeResult), "a result has the type of its operation"
+        return result
+
+    deletion = call(delete_range)
     if settings().json:
         write_json({"deleted": deletion.deleted, "revision": deletion.revision})
     else:
@@ -203,8 +231,8 @@ def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
         )
 
 
-def _delete_one(key: str) -> None:
-    done = call(lambda client: client.delete(os.fsencode(key)), quoted_key(key))
+def _delete_one(key: str, holding: list[Fence] | None) -> None:
+    done = call(lambda client: client.delete(os.fsencode(key), holding=holding), quoted_key(key))
     if settings().json:
         write_json({"deleted": int(done.deleted), "revision": done.revision})
     elif done.deleted:
@@ -352,12 +380,13 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
 @click.option("--expect-absent", is_flag=True, help="Require KEY not to exist.")
 @click.option("--set", "value", metavar="VALUE", help="The new value.")
 @click.option("--set-file", metavar="PATH", help="Read the new value from this file.")
-@click.option("--ttl", type=Seconds(), metavar="SECONDS", help="Delete KEY after this time.")
+@click.option("--ttl", type=Seconds(), help="Delete KEY after this time.")
 @click.option(
     "--keep-ttl/--no-keep-ttl",
     default=None,
     help="Keep or remove KEY's ttl or lease. [remove, with a warning]",
 )
+@holding_option
 def cas(
     key: str,
     expect: str | None,
@@ -367,6 +396,7 @@ def cas(
     set_file: str | None,
     ttl: float | None,
     keep_ttl: bool | None,
+    holding: list[Fence] | None,
 ) -> None:
     """Set KEY only if it has the expected value.
 
@@ -390,7 +420,9 @@ def cas(
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", UserWarning)
         done = call(
-            lambda client: _compare_and_set(client, name, content, expected, ttl, keep_ttl),
+            lambda client: _compare_and_set(
+                client, name, content, expected, ttl, keep_ttl, holding
+            ),
             quoted_key(key),
         )
     if any("keep_ttl" in str(warning.message) for warning in caught):
@@ -408,10 +440,11 @@ async def _compare_and_set(
     expected: bytes | None,
     ttl: float | None,
     keep_ttl: bool | None,
+    holding: list[Fence] | None,
 ) -> PutResult:
     try:
         return await client.compare_and_set(
-            key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl
+            key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl, holding=holding
         )
     except Conflict as conflict:
         current = conflict.current
@@ -430,17 +463,23 @@ async def _compare_and_set(
     examples="""
     kvorum incr visits
     kvorum incr stock --by -3 --min 0
-    kvorum incr requests/ada --ttl 60
+    kvorum incr requests/ada --ttl 1m
     """,
 )
 @_key_argument()
 @click.option("--by", type=INT64, default=1, show_default=True, metavar="N", help="Amount to add.")
 @click.option("--min", "minimum", type=INT64, metavar="N", help="Reject a sum below N.")
 @click.option("--max", "maximum", type=INT64, metavar="N", help="Reject a sum above N.")
-@click.option(
-    "--ttl", type=Seconds(), metavar="SECONDS", help="If KEY is created, delete it after this time."
-)
-def incr(key: str, by: int, minimum: int | None, maximum: int | None, ttl: float | None) -> None:
+@click.option("--ttl", type=Seconds(), help="If KEY is created, delete it after this time.")
+@holding_option
+def incr(
+    key: str,
+    by: int,
+    minimum: int | None,
+    maximum: int | None,
+    ttl: float | None,
+    holding: list[Fence] | None,
+) -> None:
     """Add to the integer in KEY and print the sum.
 
     A missing key counts as 0. Exits with 5 if the sum is out of bounds or the value is not a
@@ -448,7 +487,7 @@ def incr(key: str, by: int, minimum: int | None, maximum: int | None, ttl: float
     """
     total = call(
         lambda client: client.increment(
-            os.fsencode(key), by, minimum=minimum, maximum=maximum, ttl=ttl
+            os.fsencode(key), by, minimum=minimum, maximum=maximum, ttl=ttl, holding=holding
         ),
         quoted_key(key),
     )

@@ -61,7 +61,7 @@ def _lease_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
 )
 @click.argument("ttl", type=Seconds())
 def grant(ttl: float) -> None:
-    """Grant a lease of TTL seconds and print its ID.
+    """Grant a lease for the duration TTL and print its ID.
 
     The lease expires and its keys are deleted unless 'kvorum lease keep-alive' renews it in time.
     """

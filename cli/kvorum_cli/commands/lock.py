@@ -19,6 +19,7 @@ import click
 from kvorum import AsyncClient, Job, Lock, Locked
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
+from kvorum_cli.guarded.fences import fence_variables
 from kvorum_cli.guarded.held_command import run_while_held
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.views.output import escape, name_of, write_note
@@ -33,18 +34,24 @@ command_argument = click.argument(
 ttl_option = click.option(
     "--ttl",
     type=Seconds(),
-    default=10,
+    default="10s",
     show_default=True,
-    metavar="SECONDS",
     help="Time until release if the holder crashes or is disconnected.",
+)
+wait_children_option = click.option(
+    "--wait-children",
+    is_flag=True,
+    help="Wait for COMMAND's background processes without a time limit.",
 )
 
 
 @click.command(
     cls=Command,
+    waits_for="the lock",
     examples="""
     kvorum lock nightly -- ./job.sh
-    kvorum lock nightly --ttl 30 --timeout 60 -- make deploy
+    kvorum lock nightly --ttl 30s --timeout 5m -- make deploy
+    kvorum lock nightly -- sh -c './report | kvorum put report - --holding'
     kvorum lock nightly --no-wait -- ./job.sh || echo "runs elsewhere, or failed"
     kvorum lock nightly -- sh -c 'echo "I hold token $KVORUM_FENCING_TOKEN"'
     """,
@@ -52,23 +59,27 @@ ttl_option = click.option(
 @click.argument("name")
 @command_argument
 @ttl_option
+@wait_children_option
 @click.option("--no-wait", is_flag=True, help="Exit immediately if the lock is held.")
-def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
+def lock(
+    name: str, command: tuple[str, ...], ttl: float, wait_children: bool, no_wait: bool
+) -> int:
     """Run COMMAND while holding the lock NAME.
 
-    Waiters acquire the lock in order of arrival. Waits for at most --timeout seconds if given, and
+    Waiters acquire the lock in order of arrival. Waits for at most --timeout if given, and
     exits with 3 if the lock was not acquired. Otherwise exits with the code of COMMAND.
 
-    The lock is renewed while COMMAND runs, and released when COMMAND and its child processes have
-    exited. If the lock cannot be renewed, COMMAND gets SIGTERM five seconds before the lock
-    expires. If --ttl is under 20 seconds, that margin is a quarter of --ttl instead. SIGKILL
-    follows before another client can acquire the lock. The exit code is then 7. COMMAND is also
-    killed if it is suspended (Ctrl-Z) for longer than --ttl.
+    When COMMAND exits, its background processes get five more seconds under the lock. Any that
+    remain are reported and terminated, and the lock is released.
 
-    A lock cannot stop a write that is already in flight, or a paused machine that resumes. To guard
-    against these, COMMAND receives KVORUM_FENCING_TOKEN, which is greater than the token of every
-    earlier holder. The protected resource should reject a token smaller than the largest it has
-    seen.
+    If the lock cannot be renewed, COMMAND gets SIGTERM five seconds before the lock expires, or a
+    quarter of --ttl if that is less. SIGKILL follows before another client can acquire the lock.
+    The exit code is then 7. COMMAND is also killed if it is suspended (Ctrl-Z) beyond --ttl.
+
+    A lock cannot stop a write that is in flight, or a paused machine that resumes. Therefore add
+    --holding to put, delete, cas, incr and txn. For other resources, COMMAND receives
+    KVORUM_FENCING_TOKEN, which increases with every holder. The resource should reject a token
+    smaller than the largest it has seen.
     """
     if not command:
         raise click.UsageError("the command is missing: kvorum lock NAME -- COMMAND")
@@ -82,6 +93,7 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
             command,
             name=title,
             ttl=ttl,
+            wait_children=wait_children,
             variables=lambda held: environment(held, where),
         )
 
@@ -130,7 +142,7 @@ def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
     `held` is that lock or job. The variables contain its fencing token and the cluster's connection
     settings.
     """
-    return {TOKEN_VARIABLE: str(held.token), **where.variables}
+    return {TOKEN_VARIABLE: str(held.token), **fence_variables(held.fence), **where.variables}
 
 
 def whoami(process: int | None = None) -> str:

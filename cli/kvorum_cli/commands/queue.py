@@ -15,7 +15,7 @@ import click
 
 from kvorum import AsyncClient, DeadlineExceeded, Job
 from kvorum_cli.commands.kv import read_value
-from kvorum_cli.commands.lock import command_argument, environment, ttl_option
+from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import run_while_held
@@ -60,6 +60,7 @@ def push(name: str, value: str | None, file: str | None) -> None:
 
 @queue.command(
     cls=Command,
+    waits_for="a job",
     examples="""
     kvorum queue pop mail -- ./send.sh
     kvorum queue pop mail --timeout 1
@@ -69,12 +70,13 @@ def push(name: str, value: str | None, file: str | None) -> None:
 @click.argument("name")
 @command_argument
 @ttl_option
-def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
+@wait_children_option
+def pop(name: str, command: tuple[str, ...], ttl: float, wait_children: bool) -> int:
     """Process the next job of a queue with COMMAND.
 
     COMMAND reads the job from standard input. If it fails, the job returns to its original
     position. Without COMMAND, the job is printed and marked as done. Waits for a job, for at most
-    --timeout seconds if given, and exits with 1 if none arrives.
+    --timeout if given, and exits with 1 if none arrives.
 
     COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
     above 1 means that an earlier attempt failed.
@@ -84,7 +86,7 @@ def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
         job = client.queue(name_of(name), ttl=ttl).take(timeout=settings().timeout)
         try:
             if command:
-                return await _work(client, job, name, command, ttl)
+                return await _work(client, job, name, command, ttl, wait_children)
             async with job:
                 _print(job)
         except DeadlineExceeded as error:
@@ -95,7 +97,12 @@ def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
 
 
 async def _work(
-    client: AsyncClient, job: Job, name: str, command: tuple[str, ...], ttl: float
+    client: AsyncClient,
+    job: Job,
+    name: str,
+    command: tuple[str, ...],
+    ttl: float,
+    wait_children: bool,
 ) -> int:
     """Run `command` for `job`, an item taken from a queue, with its value on standard input."""
     where = ClusterEndpoints(settings())
@@ -115,6 +122,7 @@ async def _work(
             command,
             name=f"the job of {name!r}",
             ttl=ttl,
+            wait_children=wait_children,
             variables=variables,
             stdin=stdin,
             must_succeed=True,

@@ -12,30 +12,29 @@ from collections.abc import Iterator, Sequence
 import click
 
 from kvorum import (
-    AsyncClient,
     Delete,
     DeleteRange,
     DeleteRangeResult,
     DeleteResult,
+    Fence,
     Get,
     Increment,
     Item,
-    LimitExceeded,
     Operation,
     OperationResult,
     Put,
     PutResult,
     Scan,
     ScanResult,
-    SeveralPartitions,
     Txn,
     TxnResult,
 )
 from kvorum import TxnResult as Result
 from kvorum_cli.commands.kv import STANDARD_INPUT, item_line, read_file
-from kvorum_cli.commands.txn_across import SPREAD, run_across
+from kvorum_cli.commands.txn_across import apply_txn
 from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.guarded.fences import holding_option
 from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import (
     escape,
@@ -67,7 +66,8 @@ The largest value fits, even if every byte is written as a four-character escape
     metavar="PATH",
     help="File that contains the txn. [-: standard input]",
 )
-def txn(file: str) -> None:
+@holding_option
+def txn(file: str, holding: list[Fence] | None) -> None:
     """Apply operations atomically, subject to conditions.
 
     \b
@@ -77,7 +77,7 @@ def txn(file: str) -> None:
       absent lock/nightly         # or: exists KEY
     then
       put greeting "good bye"     # in quotes: \\" \\\\ \\n \\t \\r \\xNN
-      put session/ada on ttl 60   # or: lease ID
+      put session/ada on ttl 1m   # or: lease ID
       incr visits by 2 min 0 max 100
       delete prefix session/      # or: delete KEY, delete from A to B, delete all keys
     else
@@ -104,7 +104,7 @@ def txn(file: str) -> None:
         program = parse(text_of(read_file(file, TEXT_BYTES_MAX), name), warn_once)
     except TxnSyntaxError as error:
         raise Stop(Exit.USAGE, f"syntax error in {name}, line {error.line}: {error}") from None
-    result = call(lambda client: _apply(client, program))
+    result = call(lambda client: apply_txn(client, program, holding))
     if settings().json:
         write_json(json_result(program, result))
     else:
@@ -126,18 +126,6 @@ def text_of(data: bytes, name: str) -> str:
         # Only warn: the file may have the wrong encoding, but binary keys and values are valid too.
         write_note(f"{name}, {error}, unless these bytes are intended: they are used unchanged")
         return data.decode(errors="surrogateescape")
-
-
-async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
-    """Run `program`, the parsed input of ``kvorum txn``, atomically and return its result."""
-    # Try a single request first. If the keys span partitions or the request exceeds a limit, fall
-    # back to a transaction, which uses several requests.
-    try:
-        return await client.txn(when=program.when, then=program.then, otherwise=program.otherwise)
-    except SeveralPartitions:
-        return await run_across(client, program, SPREAD)
-    except LimitExceeded as error:
-        return await run_across(client, program, str(error).partition(";")[0])
 
 
 # --- Results ---

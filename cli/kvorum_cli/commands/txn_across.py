@@ -20,15 +20,18 @@ from kvorum import (
     DeleteRange,
     DeleteRangeResult,
     DeleteResult,
+    Fence,
     Get,
     Increment,
     Item,
+    LimitExceeded,
     Operation,
     OperationResult,
     Put,
     PutResult,
     Scan,
     ScanResult,
+    SeveralPartitions,
     Transaction,
     Txn,
     TxnResult,
@@ -39,7 +42,21 @@ NO_REVISION = 0
 SPREAD = "the keys are in several partitions"
 
 
-async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResult:
+async def apply_txn(client: AsyncClient, program: Txn, holding: list[Fence] | None) -> TxnResult:
+    """Run `program` atomically: as one request if possible, and otherwise as a transaction."""
+    try:
+        return await client.txn(
+            when=program.when, then=program.then, otherwise=program.otherwise, holding=holding
+        )
+    except SeveralPartitions:
+        return await run_across(client, program, SPREAD, holding)
+    except LimitExceeded as error:
+        return await run_across(client, program, str(error).partition(";")[0], holding)
+
+
+async def run_across(
+    client: AsyncClient, program: Txn, reason: str, holding: list[Fence] | None = None
+) -> TxnResult:
     """Run `program`, the parsed input of ``kvorum txn``, in a transaction that may span partitions.
     This is the fallback when the program cannot be sent as a single request.
 
@@ -56,7 +73,7 @@ async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResul
         results = [await _run(t, operation) for operation in branch]
         return TxnResult(succeeded, NO_REVISION, tuple(results))
 
-    return await client.run_transaction(follow)
+    return await client.run_transaction(follow, holding=holding)
 
 
 def check_operation(operation: Operation, reason: str) -> None:

@@ -7,6 +7,7 @@ only in the SDK. Every error is a :class:`TxnSyntaxError` with a line number.
 from __future__ import annotations
 
 import difflib
+import math
 import operator
 import re
 from collections.abc import Callable, Iterable, Iterator
@@ -27,6 +28,7 @@ from kvorum import (
     Scan,
     Txn,
 )
+from kvorum_proto.times import parse_seconds
 
 _WORD = re.compile(r'"(?P<quoted>(?:[^"\\]|\\.)*)"(?=\s|$)|(?P<bare>[^\s"]+)(?=\s|$)')
 _ESCAPE = re.compile(r"\\(x[0-9A-Fa-f]{2}|.)")
@@ -119,6 +121,17 @@ class Statement:
         if not _INTEGER.fullmatch(word.keyword):
             raise self.error(f"{what} is {word.text!r}, but must be an integer")
         return int(word.text)
+
+    def take_ttl(self) -> float:
+        """Consume the next word and return it as a TTL in seconds."""
+        text = self.take("the ttl").text
+        try:
+            ttl = parse_seconds(text)
+        except ValueError as error:
+            raise self.error(f"the ttl {error}") from None
+        if not 1 <= ttl < math.inf:
+            raise self.error(f"the ttl is {text}; it must be finite and at least 1 second")
+        return ttl
 
     def end(self) -> None:
         """Raise a syntax error if this input line still has unparsed words."""
@@ -341,9 +354,7 @@ def _put(statement: Statement) -> Operation:
     key, value = statement.take("the key").data, statement.take("the value").data
     if statement.take_keyword("lease"):
         return Put(key, value, lease=statement.take_integer("the lease"))
-    ttl = statement.take_integer("the ttl") if statement.take_keyword("ttl") else None
-    if ttl is not None and ttl < 1:
-        raise statement.error(f"the ttl is {ttl}; it must be at least 1 second")
+    ttl = statement.take_ttl() if statement.take_keyword("ttl") else None
     return Put(key, value, ttl=ttl)
 
 

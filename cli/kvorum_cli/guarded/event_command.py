@@ -70,7 +70,7 @@ class EventCommand:
             stdin.seek(0)
             stdin.flush()
             self._process = process = subprocess.Popen(
-                ["sh", "-c", self._command], stdin=stdin, env=environment
+                ["sh", "-c", self._command], stdin=stdin, env=environment, close_fds=False
             )
         await self._wait_for(asyncio.to_thread(process.wait))
         while self._received and self._processes():

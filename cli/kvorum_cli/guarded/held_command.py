@@ -6,13 +6,15 @@ shortly before that time. It gets SIGKILL just before another client could take 
 runs in its own process group, and the signals go to the whole group.
 
 A ``watchdog`` process sends these signals, so they are sent even if this process is killed. To its
-caller, ``kvorum lock NAME -- COMMAND`` behaves like COMMAND: same terminal, signals and exit code.
+caller, ``kvorum lock NAME -- COMMAND`` behaves like COMMAND: same terminal, file descriptors,
+signals and exit code.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import shutil
 import signal
@@ -33,6 +35,11 @@ FORWARDED_SIGNALS = available_signals(
     "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGUSR1", "SIGUSR2", "SIGWINCH"
 )
 """Signals that are forwarded to the command."""
+STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGQUIT")
+CHILDREN_SECONDS = 5.0
+"""How long background processes may continue after the command has exited, by default."""
+CHILDREN_POLL_SECONDS = 0.1
+CHILDREN_SHOWN_MAX = 5
 BARE_PYTHON = (sys.executable, "-I", "-S")
 
 POLL_SHARE, POLL_SECONDS_MAX = 0.1, 1.0
@@ -110,6 +117,7 @@ async def run_while_held(
     variables: Callable[[H], Mapping[str, str]],
     stdin: BinaryIO | None = None,
     must_succeed: bool = False,
+    wait_children: bool = False,
 ) -> int:
     """Run `command` while holding a lock, an election's leadership or a queue job. Return the
     command's exit code. `acquisition` is the context manager that acquires and releases the
@@ -135,7 +143,9 @@ async def run_while_held(
     with handling_signals([signal.SIGTERM, signal.SIGHUP], give_up):
         try:
             async with HeldCommand(command, name, ttl, stdin) as running, acquisition as held:
-                code = await running.run(held, variables(held))
+                code = await running.run(
+                    held, variables(held), math.inf if wait_children else CHILDREN_SECONDS
+                )
                 if code and must_succeed:
                     raise Stop(
                         code,
@@ -163,14 +173,17 @@ class HeldCommand:
         self._schedule = Schedule.of(ttl)
         self._terminal = Terminal()
         self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._is_stopping = False
+        self._has_children = False
         path = find_program(command[0])
         self._marker = watchdog.new_marker()
         read_end, write_end = os.pipe()
+        os.set_inheritable(read_end, True)
         self._variables = open(write_end, "wb")  # noqa: SIM115 - closed after the write
         self._process = subprocess.Popen(
             [*BARE_PYTHON, launcher.__file__, str(read_end), path, *command],
             stdin=stdin,
-            pass_fds=[read_end],
+            close_fds=False,  # descriptors that Python has opened are still closed on exec
             process_group=0,
             env={**os.environ, watchdog.MARKER_VARIABLE: self._marker},
         )
@@ -201,11 +214,11 @@ class HeldCommand:
         with self._stack:
             await self._end()
 
-    async def run(self, held: Held, variables: Mapping[str, str]) -> int:
-        """Run the command and return its exit code. `held` is the lock, election leadership or
-        queue job that the command needs. Raise Stop if it is lost before the command exits.
+    async def run(self, held: Held, variables: Mapping[str, str], children_seconds: float) -> int:
+        """Run the command, wait up to `children_seconds` for its children, and return its exit
+        code. Raise Stop if `held` is lost first.
         """
-        with handling_signals(FORWARDED_SIGNALS, lambda number: watchdog.send(self._group, number)):
+        with handling_signals(FORWARDED_SIGNALS, self._forward):
             self._allow(held.remaining)
             self._terminal.lend_if_interactive(self._group)
             with suppress(BrokenPipeError), self._variables:  # the launcher may have been killed
@@ -213,6 +226,8 @@ class HeldCommand:
             loss_task = asyncio.create_task(self._until_lost(held))
             try:
                 await asyncio.wait((self._ended, loss_task), return_when=asyncio.FIRST_COMPLETED)
+                if not (loss_task.done() and loss_task.result()):
+                    await self._wait_for_children(children_seconds, loss_task)
                 is_lost = loss_task.done() and loss_task.result()
             finally:
                 loss_task.cancel()
@@ -223,12 +238,37 @@ class HeldCommand:
                 write_note(f"{self._name} was lost while this process was paused")
             raise Stop(Exit.LOST)
 
-    async def _until_lost(self, held: Held) -> bool:
-        """Wait until `held` (a lock, election leadership or queue job) is lost or about to expire.
+    def _forward(self, number: int) -> None:
+        # A running command may use SIGHUP to reload its configuration.
+        if number in STOP_SIGNALS or (number == signal.SIGHUP and self._ended.done()):
+            self._is_stopping = True
+        # After the command's exit, nothing would resume its suspended children.
+        if number != signal.SIGTSTP or not self._ended.done():
+            watchdog.send(self._group, number)
 
-        Return whether the user's command is still running at that time. The caller must then stop
-        the command. If the command exits first, the caller must cancel this wait.
-        """
+    async def _wait_for_children(self, seconds: float, loss: asyncio.Task[bool]) -> None:
+        """Wait for the processes that outlive the command, and report those that remain."""
+        deadline = watchdog.now() + seconds
+        # The terminal sends Ctrl-C to the command, not to this process.
+        self._is_stopping |= self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS
+        # One scan can miss a process whose parent forks and exits during the scan.
+        while children := await self._children() or await self._children():
+            self._has_children = True
+            is_late = watchdog.now() >= deadline
+            if is_late or self._is_stopping or loss.done():
+                names = ", ".join(children[:CHILDREN_SHOWN_MAX])
+                if len(children) > CHILDREN_SHOWN_MAX:
+                    names += f" and {len(children) - CHILDREN_SHOWN_MAX} more"
+                remedy = "; use --wait-children to let them finish" if is_late else ""
+                write_note(f"terminating processes that outlived the command: {names}{remedy}")
+                return
+            await asyncio.wait([loss], timeout=CHILDREN_POLL_SECONDS)
+
+    async def _children(self) -> list[str]:
+        return await asyncio.to_thread(watchdog.survivors, self._group, self._marker)
+
+    async def _until_lost(self, held: Held) -> bool:
+        """Wait until `held` is lost or about to expire. Return whether that interrupts work."""
         while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)  # postpone the time at which the watchdog kills the child
             with suppress(TimeoutError):
@@ -236,7 +276,7 @@ class HeldCommand:
                     await held.lost.wait()
         # If this process was paused, the watchdog has killed the command and SIGCHLD is pending.
         self._check_child()
-        if self._ended.done():
+        if self._ended.done() and not self._has_children:
             return False
         reason = "was lost" if held.lost.is_set() else "could not be renewed"
         self._allow(remaining)
@@ -265,7 +305,7 @@ class HeldCommand:
         """Return whether the watchdog process killed the command because the lease was about to
         expire.
         """
-        killed = self._process.returncode == -signal.SIGKILL
+        killed = self._has_children or self._process.returncode == -signal.SIGKILL
         return killed and self._watchdog.returncode == watchdog.OVERDUE
 
     def _check_child(self) -> None:

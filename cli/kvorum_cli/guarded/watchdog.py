@@ -114,6 +114,22 @@ def groups_below(leader: int, marker: str = "") -> set[int]:
     return {leader, *process_tree_of([leader], marker).values()}
 
 
+def survivors(leader: int, marker: str) -> list[str]:
+    """Describe the running processes that `end` would terminate."""
+    if not os.path.isdir("/proc"):
+        return [f"process group {leader}"] if send(leader, 0) else []
+    groups, found = groups_below(leader, marker), []
+    for process in [one[0] for one in _processes() if one[2] in groups]:
+        try:
+            with open(f"/proc/{process}/stat", errors="replace") as file:
+                pid_and_name, _, fields = file.read().rpartition(") ")
+        except OSError:  # the process has exited
+            continue
+        if not fields.startswith("Z"):
+            found.append(f"{pid_and_name})")
+    return found
+
+
 def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int]:
     """Return a dict from PID to process group ID for `ancestors` and all their descendants.
 

@@ -115,5 +115,6 @@ def test_closed_standard_output_is_an_error(kvorum: Shell, command: str) -> None
 def test_cron_recipe_runs_the_job_once_and_reports_other_errors(kvorum: Shell) -> None:
     script = recipe("guide/coordination.md", "cron/").replace("./report", "echo ran")
     script = f"date() {{ echo 2026-03-01; }}\n{script}"
-    assert ["ran" in bash(kvorum, script).split() for _ in range(2)] == [True, False]
-    assert "ran" not in bash(kvorum, script.replace("172800", "never"), code=2).split()
+    assert [bash(kvorum, script) for _ in range(2)] == ["ran\n", ""]
+    (error,) = bash(kvorum, script.replace("2d", "never"), code=2).splitlines()
+    assert "'never' is not a duration" in error

@@ -3,7 +3,7 @@
 Usage: ``python -m tests.unit.cli.held_program TTL LOSS -- COMMAND...``. Renewal stops when the file
 LOSS is created, and the lock expires TTL seconds later. If LOSS is "taken", the lock is never
 acquired. Before it starts the command, the process prints its PID to standard error so that tests
-can send it signals.
+can send it signals. The environment variable WAIT_CHILDREN stands for ``--wait-children``.
 """
 
 import asyncio
@@ -46,7 +46,12 @@ async def run(ttl: float, loss: str, command: list[str]) -> int:
         sys.stderr.write("lock released\n")
 
     return await run_while_held(
-        take(), command, name="the place", ttl=ttl, variables=lambda lock: {"TOKEN": "7"}
+        take(),
+        command,
+        name="the place",
+        ttl=ttl,
+        variables=lambda lock: {"TOKEN": "7"},
+        wait_children="WAIT_CHILDREN" in os.environ,
     )
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded import launcher, watchdog
-from kvorum_cli.guarded.held_command import Schedule, find_program
+from kvorum_cli.guarded.held_command import CHILDREN_SECONDS, Schedule, find_program
 from tests.kit.tiers import slow_after
 
 TIMEOUT_SECONDS = 30.0
@@ -136,7 +136,44 @@ def test_background_children_are_killed_on_exit() -> None:
         process, _ = started
         left = read_pids(process)
         assert process.wait(TIMEOUT_SECONDS) == 0
+        _, stderr = process.communicate(timeout=TIMEOUT_SECONDS)
+    assert all(f"{pid} (sleep)" in stderr for pid in left)
+    assert "use --wait-children" in stderr
     expect_gone(left)
+
+
+def test_command_inherits_only_the_callers_descriptors(tmp_path: Path) -> None:
+    command = program("sh", "-c", "echo line >&7; ls /dev/fd/")
+    script = ["sh", "-c", '"$@" 7> "$0"', str(tmp_path / "log"), *command]
+    listed = subprocess.check_output(script, text=True, timeout=TIMEOUT_SECONDS)
+    assert (tmp_path / "log").read_text() == "line\n"
+    assert listed.split() == ["0", "1", "2", "3", "7"]  # ls opens 3
+
+
+def test_background_child_finishes_before_release() -> None:
+    done = shell("(sleep 0.3; echo done >&2) & exit 4")
+    assert (done.returncode, done.stderr.splitlines()[1:]) == (4, ["done", "lock released"])
+
+
+@pytest.mark.slow
+def test_wait_children_continues_until_the_lock_is_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WAIT_CHILDREN", "1")
+    loss = tmp_path / "loss"
+    script = f"(sleep {CHILDREN_SECONDS + 1}; touch {loss}; sleep 1000) &"
+    done = shell(script, ttl="3", loss=str(loss))
+    assert (done.returncode, loss.exists()) == (Exit.LOST, True)
+
+
+def test_sigint_ends_wait_for_children(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WAIT_CHILDREN", "1")
+    with running("sh", "-c", "trap '' INT; sleep 1000 & echo $!; echo $$") as (process, pid):
+        child, command = read_pids(process)
+        expect_gone([command])
+        os.kill(pid, signal.SIGINT)
+        _, stderr = process.communicate(timeout=TIMEOUT_SECONDS)
+    assert f"outlived the command: {child} (" in stderr
 
 
 BUSY = 'sh -c "echo \\$\\$; while :; do sleep 0.01; done"'
@@ -158,6 +195,7 @@ def test_job_in_other_process_group_exits_before_release(script: str) -> None:
         if script.endswith("over"):
             os.kill(pid, signal.SIGTERM)
         assert process.stderr is not None
+        assert "outlived the command" in process.stderr.readline()
         assert process.stderr.readline() == "lock released\n"
         assert not any(map(is_running, left))
 

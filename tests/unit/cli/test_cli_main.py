@@ -29,6 +29,7 @@ from kvorum_cli.exits import Exit
 from kvorum_cli.main import COMMANDS, cli, main, run
 from tests.kit.cluster import UNREACHABLE
 
+HINT = "give seconds, or units as in 500ms, 90s, 1h30m or 2d"
 CHECK_NODES = "check that the nodes are running and that the endpoints are correct"
 
 PROGRAM = "from kvorum_cli.main import main; main()"
@@ -95,6 +96,26 @@ def test_help_lists_commands_in_declared_order(
     assert listed == list(COMMANDS) == [subcommand.name for subcommand in cli.commands.values()]
 
 
+def test_help_lists_every_command_under_one_heading(capsys: pytest.CaptureFixture[str]) -> None:
+    run(["--help"])
+    sections = dict(re.findall(r"^(\w.*):\n((?:  [a-z].*\n)+)", capsys.readouterr().out, re.M))
+    assert list(sections)[:2] == ["Keys", "Locks and coordination"]
+    assert re.findall(r"^  (\w+)", "".join(sections.values()), re.M) == list(cli.commands)
+
+
+@pytest.mark.parametrize("command", ["lock", "elect", "queue pop"])
+def test_help_of_waiting_command_shows_unlimited_timeout(
+    command: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run([*command.split(), "--help"])
+    assert re.search(r"--timeout DURATION[^[]+\[no\s+limit]", capsys.readouterr().out)
+
+
+def test_examples_continue_lines_with_a_backslash() -> None:
+    for path, command in commands():
+        assert not re.search(r"[^\\]\n +--", getattr(command, "examples", "")), path
+
+
 @pytest.mark.parametrize("arguments", [["--version"], ["get", "--version"]])
 def test_version_option_prints_version(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
@@ -135,7 +156,9 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
          "'srv:///x:1' has a port; omit it, because SRV records contain the ports"),
         ("get a --stale nan", "get: invalid value for '--stale': nan must be at least 0 seconds"),
         ("put a 1 --ttl 0", "put: invalid value for '--ttl': 0 must be more than 0 seconds"),
-        ("put a 1 --ttl soon", "put: invalid value for '--ttl': 'soon' is not a number"),
+        ("put a 1 --ttl soon", "put: invalid value for '--ttl': 'soon' is not a duration; " + HINT),
+        ("put a 1 --ttl 1m30", "put: invalid value for '--ttl': '1m30' is not a duration; " + HINT),
+        ("put a 1 --ttl 0ms", "put: invalid value for '--ttl': 0 must be more than 0 seconds"),
         ("bench put --seconds 601",
          "bench: invalid value for '--seconds': 601 must be at most 600 seconds"),
         ("lock nightly", "lock: the command is missing: kvorum lock NAME -- COMMAND"),
