@@ -22,26 +22,6 @@ markdown_extensions:
 
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:
-          paths: [client]
-          options:
-            allow_inspection: false
-            docstring_style: google
-            docstring_options:
-              returns_multiple_items: false
-              returns_named_value: false
-            docstring_section_style: list
-            extensions: [tools/docs/blocking_members.py]
-            filters: ["!^_(?!_version__$)"]
-            inherited_members: true
-            merge_init_into_class: true
-            show_bases: false
-            show_if_no_docstring: true
-            show_root_toc_entry: false
-            show_signature_annotations: true
-            show_source: false
 
 nav:
   - Home: index.md
@@ -74,7 +54,17 @@ nav:
       - operate/disk-space.md
       - operate/troubleshooting.md
   - Reference:
-      - reference/sdk.md
+      - Python SDK:
+          - reference/sdk.md
+          - reference/sdk/client.md
+          - reference/sdk/keys.md
+          - reference/sdk/transactions.md
+          - reference/sdk/coordination.md
+          - reference/sdk/watches.md
+          - reference/sdk/values.md
+          - reference/sdk/errors.md
+          - reference/sdk/testing.md
+          - reference/sdk/administration.md
       - reference/cli.md
       - reference/errors.md
       - reference/etcd.md

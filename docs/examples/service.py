@@ -24,7 +24,8 @@ async def lifespan(app):
         async def report(leadership):  # runs in one instance at a time
             while True:
                 instances = len(await kv.party("web").members())
-                await kv.typed(JSON).put("report", {"by": NAME, "instances": instances})
+                summary = {"by": NAME, "instances": instances}
+                await kv.typed(JSON).put("report", summary, holding=leadership)
                 await asyncio.sleep(10)
 
         job = tasks.create_task(kv.run_as_leader("reporter", report))

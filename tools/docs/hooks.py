@@ -6,7 +6,6 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 from xml.etree.ElementTree import Element
 
-import griffe
 from markdown import Extension, Markdown
 from markdown.treeprocessors import Treeprocessor
 from mkdocs.config.defaults import MkDocsConfig
@@ -57,14 +56,3 @@ def on_config(config: MkDocsConfig) -> None:
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> None:
     links.page = links.docs / page.file.src_uri
-
-
-def on_page_content(html: str, page: Page, config: MkDocsConfig, **_: object) -> str:
-    if page.file.src_uri != "reference/sdk.md":
-        return html
-    # mkdocstrings silently omits an exported name that it cannot resolve.
-    client = Path(config.config_file_path).parent / "client"
-    for name in griffe.load("kvorum", search_paths=[client], allow_inspection=False).exports:
-        if f'id="kvorum.{name}"' not in html:
-            log.warning("kvorum.%s is in __all__ but is missing from the SDK reference", name)
-    return html.replace("<p>Example::</p>", "<p>Example:</p>")

@@ -1,7 +1,7 @@
 """Tests that tables in the documentation match the code and that links resolve.
 
 ``UPDATE_GOLDEN=1`` (``make fix``) regenerates the option table in
-``docs/operate/configuration.md``.
+``docs/operate/configuration.md``, and the SDK reference.
 """
 
 import dataclasses
@@ -20,6 +20,7 @@ from kvorum_server.options import CLIENT_VARIABLES, GROUPS, amount_of, default_o
 from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from kvorum_server.types import Configuration
+from tools.docs import sdk_reference
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCUMENTS = sorted(
@@ -88,6 +89,20 @@ def test_option_table_matches_config() -> None:
     if os.environ.get("UPDATE_GOLDEN") == "1":
         (ROOT / path).write_text(expected, encoding="utf-8")
     assert read(path) == expected, "run `make fix`"
+
+
+def test_sdk_reference_matches_docstrings() -> None:
+    for path, expected in sdk_reference.pages().items():
+        if os.environ.get("UPDATE_GOLDEN") == "1":
+            (ROOT / path).write_text(expected, encoding="utf-8")
+        assert read(path) == expected, "run `make fix`"
+
+
+def test_sdk_reference_has_every_export_and_client_method() -> None:
+    text = "".join(sdk_reference.pages().values())
+    methods = [f"kv.{name}" for name in dir(kvorum.Client) if not name.startswith("_")]
+    assert [name for name in (*kvorum.__all__, *methods) if f"## `{name}`\n" not in text] == []
+    assert re.findall(r"^(?:Args|Attributes|Example|Raises|Returns):+$", text, re.M) == []
 
 
 def test_write_quorum_table_matches_code() -> None:

@@ -1,0 +1,205 @@
+"""Generate the pages in docs/reference/sdk from the SDK's docstrings; ``make fix`` writes them.
+
+The source is parsed, not imported, so that type aliases keep their names and the result is the
+same on every version of Python.
+"""
+
+import ast
+import functools
+import inspect
+import re
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).resolve().parents[2]
+WIDTH = 100
+FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+PAGES = {
+    "testing": ("Test clusters", "testing"),
+    "errors": ("Exceptions", "_errors"),
+    "values": ("Text, JSON and models", "(?i)typed|codec"),
+    "watches": ("Watches, history and undo", "(?i)watch|view|revert|:history|:Event|:Time$"),
+    "transactions": (
+        "Transactions",
+        "_transactions.*:(?!transactions|TransactionInfo)|_operations|:[tT]xn|:Operation"
+        "|:(value|version|create_revision|mod_revision)$",
+    ),
+    "coordination": (
+        "Locks, elections, queues and counters",
+        "(?i)_recipes|lease|fence|:Lock|Event|Participant",
+    ),
+    "client": ("Clients", "_client|_version|:(Client|TLS|Balancing|Transport|Duration|DEFAULT_)"),
+    "keys": ("Keys", "_kv|Result$|:(Item|KeyDict|LevelEntry)$"),
+    "administration": ("Administration", ""),
+}
+"""Each page's title and pattern. A definition is on the first page that matches `module:name`."""
+
+
+class Definition(NamedTuple):
+    """A class, function or variable in the source."""
+
+    module: str
+    name: str
+    node: ast.stmt
+    docstring: str
+
+
+@functools.cache
+def _statements(module: str) -> list[ast.stmt]:
+    path = (
+        ROOT
+        / ("proto" if module.startswith("kvorum_proto") else "client")
+        / module.replace(".", "/")
+    )
+    file = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
+    return ast.parse(file.read_bytes()).body if file.exists() else []
+
+
+def _definitions(module: str, body: list[ast.stmt]) -> Iterator[Definition]:
+    for node, following in zip(body, [*body[1:], None], strict=False):
+        match node:
+            case ast.ClassDef() | ast.FunctionDef() | ast.AsyncFunctionDef():
+                yield Definition(module, node.name, node, ast.get_docstring(node) or "")
+            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
+                match following:
+                    case ast.Expr(value=ast.Constant(value=str(text))):
+                        yield Definition(module, name, node, inspect.cleandoc(text))
+                    case _:
+                        yield Definition(module, name, node, "")
+
+
+def _resolve(module: str, name: str) -> Definition | None:
+    """Follow imports to the definition of `name`. Return None if it is outside the project."""
+    for node in _statements(module):
+        if isinstance(node, ast.ImportFrom) and node.module:
+            for alias in node.names:
+                if (alias.asname or alias.name) == name:
+                    return _resolve(node.module, alias.name)
+    return {one.name: one for one in _definitions(module, _statements(module))}.get(name)
+
+
+@functools.cache
+def _exports(module: str) -> dict[str, Definition]:
+    listed = _resolve(module, "__all__")
+    assert listed is not None
+    assert isinstance(listed.node, ast.Assign)
+    names = ast.literal_eval(listed.node.value)
+    return {name: found for name in names if (found := _resolve(module, name))}
+
+
+def _members(owner: Definition) -> dict[str, Definition]:
+    """Return the members of a class, including inherited ones."""
+    members: dict[str, Definition] = {}
+    if isinstance(owner.node, ast.ClassDef):
+        for base in owner.node.bases:
+            if parent := _resolve(owner.module, ast.unparse(base).partition("[")[0]):
+                members = _members(parent) | members
+        for member in _definitions(owner.module, owner.node.body):
+            if member.docstring or member.name not in members or member.name == "__init__":
+                members[member.name] = member
+    return members
+
+
+def _signature(node: ast.stmt) -> str:
+    if not isinstance(node, FUNCTIONS):
+        return ast.unparse(node)
+    result = ast.unparse(node.returns) if node.returns else "None"
+    if any(ast.unparse(one).endswith("property") for one in node.decorator_list):
+        return f"{node.name}: {result}"
+    head = f"{'async ' * isinstance(node, ast.AsyncFunctionDef)}def {node.name}"
+    arguments = re.sub(r"^(self|cls)(, /)?(, |$)", "", ast.unparse(node.args))
+    arguments = arguments.replace("=", " = ")
+    if len(line := f"{head}({arguments}) -> {result}") <= WIDTH:
+        return line
+    arguments = re.sub(r", (?=[*/]|\w+:)", ",\n    ", arguments)
+    return f"{head}(\n    {arguments},\n) -> {result}"
+
+
+def _code(text: str, language: str = "python") -> str:
+    return f"```{language}\n{textwrap.dedent(text).strip()}\n```"
+
+
+def markdown(docstring: str) -> str:
+    """Convert a Google-style docstring to Markdown."""
+
+    def section(match: re.Match[str]) -> str:
+        title, colons, body = match[1], match[2], textwrap.dedent(match[3]).strip()
+        if title == "Example":
+            return f"{_code(body)}\n\n"
+        if title in ("Args", "Raises", "Attributes"):
+            items = re.sub(r"^(\S[^:\n]*):", r"- `\1`:", body, flags=re.MULTILINE)
+            return f"**{title}:**\n\n{items}\n\n"
+        if title in ("Returns", "Yields"):
+            return f"**{title}:** {body}\n\n"
+        return f"{title}:\n\n{_code(body, 'text')}\n\n" if colons == "::" else match[0]
+
+    text = re.sub(r"(?m)^(\S.*?)(::?)\n\n?( {4}.*\n(?: {4}.*\n|\n)*)", section, f"{docstring}\n")
+    return re.sub(r"(?m)^>>> (?:.+\n)+", lambda run: _code(run[0], "pycon") + "\n", text).strip()
+
+
+def _entry(title: str, definition: Definition, level: str = "##") -> Iterator[str]:
+    yield f"{level} `{title}`"
+    node = definition.node
+    if isinstance(node, ast.ClassDef):
+        constructor = _members(definition).get("__init__")
+        if constructor and "Args:" in definition.docstring + constructor.docstring:
+            yield _code(
+                _signature(constructor.node).replace("def __init__", title).removesuffix(" -> None")
+            )
+            yield markdown(constructor.docstring)
+        else:
+            bases = [
+                name
+                for name in map(ast.unparse, node.bases)
+                if name.endswith("Error") or name in _exports("kvorum")
+            ]
+            yield f"Subclass of `{'`, `'.join(bases)}`." if bases else ""
+            fields = [ast.unparse(one) for one in node.body if isinstance(one, ast.AnnAssign)]
+            fields = [field.partition(" = field(")[0] for field in fields if field[0] != "_"]
+            yield _code("\n".join(fields)) if fields else ""
+    elif definition.name != "__version__":
+        yield _code(_signature(node))
+    yield markdown(definition.docstring)
+
+
+def _entries() -> Iterator[tuple[Definition, str, list[str]]]:
+    """Yield the client's methods and then the exported names, each with its title and text."""
+    exports = _exports("kvorum")
+    for name, method in _members(exports["AsyncClient"]).items():
+        if not name.startswith("_"):
+            yield method, f"kv.{name}", list(_entry(f"kv.{name}", method))
+    exports = exports | {f"testing.{name}": one for name, one in _exports("kvorum.testing").items()}
+    # BlockingEvent wraps asyncio.Event, not the Event of a watch.
+    twins = {f"Blocking{name}" for name in exports if name != "Event"} & set(exports)
+    for name, definition in exports.items():
+        if name in twins:
+            continue
+        blocks = list(_entry(name, definition))
+        for member in () if name in ("Client", "AsyncClient") else _members(definition).values():
+            if member.docstring and not member.name.startswith("_"):
+                blocks += _entry(f"{name}.{member.name}", member, "###")
+        if (twin := f"Blocking{name}") in twins:
+            blocks += [f"### `{twin}`", markdown(exports[twin].docstring)]
+        yield definition, name, blocks
+
+
+def pages() -> dict[str, str]:
+    """Return the text of each page by its path in the repository."""
+    contents: dict[str, dict[str, list[str]]] = {page: {} for page in PAGES}
+    for definition, title, blocks in _entries():
+        place = f"{definition.module}:{definition.name}"
+        page = next(page for page, (_, pattern) in PAGES.items() if re.search(pattern, place))
+        contents[page][title] = blocks
+    texts = {}
+    for page, entries in contents.items():
+        blocks = [
+            f"# {PAGES[page][0]}",
+            "<!-- Generated from the docstrings by `make fix`. -->",
+            "Part of the [SDK reference](../sdk.md). With `Client`, omit `await` and `async`.",
+            " ·\n".join(f"[`{title}`](#{title.lower().replace('.', '')})" for title in entries),
+            *(block for entry in entries.values() for block in entry if block),
+        ]
+        texts[f"docs/reference/sdk/{page}.md"] = "\n\n".join(blocks) + "\n"
+    return texts
