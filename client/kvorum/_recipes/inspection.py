@@ -172,7 +172,7 @@ async def break_hold(
             return None
         # A node reports the lease of another user as missing.
         raise PermissionDenied(
-            f"another user holds {name!r}; break it as that user, or as one who may write all keys"
+            f"another user holds {name!r}; break it as that user, or with write access to all keys"
         ) from None
     if result.ending:
         await wait_for_key_deletion(caller, info.lease, [group], caller.seconds(timeout))

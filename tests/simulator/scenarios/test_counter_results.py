@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from kvorum import Increment, OutOfBounds
+from kvorum_proto.wire.bounds import out_of_bounds
 from tests.simulator.scenarios.process_cluster import run_client
 
 
@@ -51,3 +52,8 @@ def test_out_of_bounds_at_level_6_keeps_its_stored_message():
         assert str(error.value) == expected
 
     run_client(program, level=6)
+
+
+def test_out_of_bounds_escapes_and_shortens_key():
+    message = out_of_bounds(b"\xff\n" + b"k" * 999, None, -1, 0, 3)
+    assert message == rf"cannot change the key '\xff\n{'k' * 98}'... to -1: the minimum is 0"

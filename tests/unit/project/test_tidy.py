@@ -26,6 +26,7 @@ FUNCTION_LINES_MAX = 60
 ENTRY_POINTS = {
     "kvorum",
     "kvorum.__main__",
+    "kvorum.limits",
     "kvorum_cli.main",
     "kvorum_server.__main__",
     "kvorum_server.storage.memory",
