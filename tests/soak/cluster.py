@@ -95,6 +95,7 @@ class SoakCluster(GuardedCluster):
         require(code == 0, f"{node.name} exited with code {code} after SIGTERM")
         node.start(*self.flags(node.name))
         await self._caught_up(node)
+        await asyncio.sleep(self._size.settle_seconds)
 
     async def _caught_up(self, node: NodeProcess) -> None:
         """Wait until `node` has applied all entries that the other nodes have committed by now."""

@@ -14,6 +14,8 @@ from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 
+import uvloop
+
 import kvorum
 from tests.kit import programs
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
@@ -29,6 +31,10 @@ QUIET_KEY = b"quiet"
 """The counter that the Go clients watch. It grows so that they resume within the history."""
 QUIET_RATE = 0.3
 STARTING_MAX = 10
+WRITING_MAX = 20
+"""The clients share one event loop. If all reconnected together, their own TLS handshakes would
+block it for longer than a lock's TTL. ``bench/availability.py`` measures such a storm.
+"""
 CHURN_RATE = 4
 
 
@@ -39,6 +45,7 @@ class Fleet(Workloads):
         super().__init__(recorder)
         self._size, self._endpoints, self._tls = size, endpoints, tls
         self._starting = asyncio.Semaphore(STARTING_MAX)
+        self._writing = asyncio.Semaphore(WRITING_MAX)
         self._started = asyncio.Semaphore(0)
         self._quiet_revision = 0
 
@@ -78,7 +85,8 @@ class Fleet(Workloads):
 
         async def write(count: int) -> None:
             nonlocal acknowledged
-            previous = (await kv.put(key, str(count), previous=True)).previous
+            async with self._writing:
+                previous = (await kv.put(key, str(count), previous=True)).previous
             found = int(previous.value)
             require(acknowledged <= found < count, f"{key} held {found}, not {acknowledged}")
             acknowledged = count
@@ -182,4 +190,4 @@ async def _main(size: str, endpoints: str, directory: str, *tls: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(_main(*sys.argv[1:]))
+    uvloop.run(_main(*sys.argv[1:]))

@@ -15,6 +15,8 @@ class Size:
     go_watchers: int
     keys_per_second: int
     token_seconds: int
+    settle_seconds: float
+    """The pause after a restart, in which clients reconnect and the node checks every password."""
 
     def user(self, number: int) -> str:
         """Return the user of the client or watcher `number`."""
@@ -31,6 +33,7 @@ SIZES = {
         go_watchers=100,
         keys_per_second=1000,
         token_seconds=120,
+        settle_seconds=40,
     ),
     # The locks must survive the stalls of a machine that runs other tests.
     "small": Size(
@@ -42,5 +45,6 @@ SIZES = {
         go_watchers=2,
         keys_per_second=100,
         token_seconds=20,
+        settle_seconds=0,
     ),
 }
