@@ -49,6 +49,7 @@ SECTIONS = {
     },
     "Locks and coordination": {
         "lock": "kvorum_cli.commands.lock",
+        "locks": "kvorum_cli.commands.locks",
         "elect": "kvorum_cli.commands.elect",
         "queue": "kvorum_cli.commands.queue",
         "counter": "kvorum_cli.commands.counter",

@@ -1,0 +1,81 @@
+"""``kvorum locks``: find and free a stuck lock."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from datetime import timedelta
+
+import click
+from rich.text import Text
+
+from kvorum import LockInfo
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
+from kvorum_cli.views.output import as_typed, escape, json_field, name_of, write_json, write_line
+from kvorum_cli.views.table import console, print_renderables, table_of
+
+SHOWN_OWNER_BYTES = 100
+
+
+@click.group(cls=CommandGroup)
+@click.pass_context
+def locks(context: click.Context) -> None:
+    """Inspect and break locks, semaphores and elections."""
+    show_help_without_subcommand(context)
+
+
+@locks.command("list", cls=Command, examples="kvorum locks list nightly")
+@click.argument("name", required=False)
+def list_locks(name: str | None) -> None:
+    """List holders and waiters.
+
+    AGE counts from the request. NAME is required unless you may read all keys.
+    """
+    found = call(lambda client: client.locks(None if name is None else name_of(name)), name or "")
+    if settings().json:
+        write_json({"locks": [_json(one) for one in found]})
+        return
+    table = table_of("KIND", "NAME", "STATE", ">TOKEN", ">AGE", "OWNER")
+    # Wrap long text, so that a narrow terminal never truncates a token.
+    for column in (table.columns[1], table.columns[-1]):
+        column.no_wrap, column.overflow = False, "fold"
+    for one in found:
+        kind = f"{one.mode} lock" if one.mode else one.kind
+        cells = kind, escape(one.name), one.state, str(one.token), _age(one), _owner(one)
+        table.add_row(*map(Text, cells))
+    print_renderables(console(settings().color), table)
+
+
+@locks.command("break", cls=Command, examples="kvorum locks break nightly 4711")
+@click.argument("name")
+@click.argument("token", type=click.IntRange(min=1))
+def break_lock(name: str, token: int) -> None:
+    """Release the holder that was listed with TOKEN.
+
+    Exits with 1 if it no longer holds NAME.
+    """
+    broken = call(lambda client: client.break_lock(name_of(name), token), name)
+    if broken is None:
+        raise Stop(
+            Exit.NOT_FOUND,
+            f"no holder of {as_typed(name)} has the token {token}; see 'kvorum locks list'",
+        )
+    if settings().json:
+        write_json(_json(broken))
+    else:
+        write_line(f"released {escape(broken.name)}, token {token}, owner {_owner(broken)}")
+
+
+def _json(info: LockInfo) -> dict[str, object]:
+    return asdict(info) | json_field("name", info.name) | json_field("owner", info.owner)
+
+
+def _age(info: LockInfo) -> str:
+    if info.age is None:
+        return "-"
+    return f"{'>' if info.is_older else ''}{timedelta(seconds=int(info.age))}"
+
+
+def _owner(info: LockInfo) -> str:
+    rest = "..." if len(info.owner) > SHOWN_OWNER_BYTES else ""
+    return escape(info.owner[:SHOWN_OWNER_BYTES]) + rest or "-"
