@@ -29,7 +29,8 @@ from kvorum._recipes.queue import BlockingQueue
 from kvorum._recipes.read_write_lock import BlockingReadWriteLock
 from kvorum._recipes.semaphore import BlockingSemaphore
 from kvorum._recipes.view import BlockingView
-from kvorum._transactions.transactions import BlockingTransaction, blocking_run_transaction
+from kvorum._transactions.methods import blocking_run_transaction
+from kvorum._transactions.transactions import BlockingTransaction
 from kvorum._typed.client import BlockingTypedClient
 from kvorum._types import Bytes, Duration
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from kvorum._core.results import TXN
-from kvorum._errors import DeadlineExceeded, Unavailable, UnknownOutcome
+from kvorum._errors import DeadlineExceeded, Locked, Unavailable, UnknownOutcome
 from kvorum._kv.fence import Fence, own_fence
 from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.renewal import KeptAliveLease
@@ -161,13 +161,13 @@ async def contend(
 
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:
-    """Await `step()` and return its result, retrying after `Unavailable` and `DeadlineExceeded`.
+    """Await `step()` and return its result, retrying after outages and stalled transactions.
 
     Before each attempt, check the lease of `contender`, and return None if that lease may no longer
     be valid.
     """
     while contender.is_held:
-        with suppress(Unavailable, DeadlineExceeded):
+        with suppress(Unavailable, DeadlineExceeded, Locked):
             return await step()
         await asyncio.sleep(PAUSE_SECONDS)
     return None

@@ -27,14 +27,16 @@ from kvorum._errors import (
     DeadlineExceeded,
     InvalidRequest,
     LeaseLost,
+    Locked,
     Unavailable,
     UnknownOutcome,
 )
-from kvorum._io.caller import Pending
+from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_if_string
 from kvorum._kv.fence import Fence
 from kvorum._kv.guard import LossGuard
+from kvorum._kv.jobs import Completion
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import (
     Delete,
@@ -76,6 +78,7 @@ class Taken(NamedTuple):
     job: bytes
     value: bytes
     deliveries: int
+    completion: Completion
 
 
 class Keys:
@@ -181,6 +184,8 @@ class Job:
             LeaseLost: The job has been lost.
         """
         taken = self._require_taken()
+        if taken.completion.is_committed:
+            raise InvalidRequest("a transaction has finished this job; write in that transaction")
         if self.lost.is_set():
             raise self._guard.failure()
         return taken.contender.fence(self._queue._keys.held + taken.job, taken.token)
@@ -211,15 +216,20 @@ class Job:
         """
         return self._guard.lost
 
+    def _completion(self, caller: Caller) -> tuple[Fence, Completion]:
+        self._queue._check_client(caller)
+        return self.fence, self._require_taken().completion
+
     async def __aenter__(self) -> Self:
         message = f"no job arrived in {self._name}"
         with self._reentry:
             async with wait_timeout(self._timeout, DeadlineExceeded, message) as begin:
                 while self._taken is None:
                     self._taken = await self._queue._take(begin)
-        self._guard.reset(self._taken.contender.loss)
-        self._taken.contender.ended.add_done_callback(
-            lambda ended: self._guard.lose(ended.result())
+        contender, completion = self._taken.contender, self._taken.completion
+        self._guard.reset(lambda: None if completion.is_committed else contender.loss())
+        contender.ended.add_done_callback(
+            lambda ended: None if completion.is_committed else self._guard.lose(ended.result())
         )
         self._guard.enter()
         return self
@@ -233,8 +243,12 @@ class Job:
         failure = self._guard.exit(error)
         taken, self._taken = self._require_taken(), None
         self._reentry.leave()
+        if error is None and taken.completion.is_committed:
+            failure = None
+        # If a transaction's outcome is unknown, finishing the job here could lose its effects.
+        should_finish = error is None and failure is None and not taken.completion.transactions
         try:
-            if error is None and failure is None and not await self._queue._finish(taken):
+            if should_finish and not await self._queue._finish(taken):
                 taken.contender.lose()
                 await self.lost.wait()
                 failure = self._guard.failure()
@@ -329,7 +343,7 @@ class Queue:
         def start(content: bytes) -> Pending[TxnResult]:
             batch = CommandBatch()
             txn = batch.submissions.add().txn
-            for key, value in ((self._keys.payload, content), (self._keys.job, b"")):
+            for key, value in self._appends(caller, content):
                 put = txn.success.add().put
                 put.key, put.value, put.sequential = key, value, True
             return caller.start_command(route, batch, TXN, timeout)
@@ -372,7 +386,19 @@ class Queue:
         """
         return await self._client.count(prefix=self._keys.job, timeout=timeout)
 
-    # --- Used by Job ---
+    # --- Used by Job and Transaction ---
+
+    def _appends(self, caller: Caller, value: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the prefixes and values of the sequential puts that add a job."""
+        self._check_client(caller)
+        return [(self._keys.payload, value), (self._keys.job, b"")]
+
+    def _check_client(self, caller: Caller) -> None:
+        if caller is not self._client.caller:
+            raise InvalidRequest(
+                f"the queue {self._name!r} belongs to another client; create it with the "
+                "transaction's client"
+            )
 
     async def _take(self, begin: Begin) -> Taken | None:
         """Wait for a job in the queue, claim it and return it. While waiting, this client is
@@ -381,8 +407,16 @@ class Queue:
         The callback `begin` is called if no job is available yet.
         """
         contender = await contend(self._client.leases, self._keys.consumer, ttl_ms=self._ttl_ms)
+
+        async def wait() -> Taken | None:
+            try:
+                return await self._wait(contender, begin)
+            except Locked:  # a stalled transaction must not suspend the caller's timeout
+                begin()
+                raise
+
         try:
-            taken = await while_held(contender, lambda: self._wait(contender, begin))
+            taken = await while_held(contender, wait)
         except BaseException as error:
             contender.abandon()
             if isinstance(error, UnknownOutcome):
@@ -460,7 +494,10 @@ class Queue:
         *_, deliveries, payload = answer.results
         assert isinstance(deliveries, int), "an increment returns an integer"
         assert isinstance(payload, Item), "a job has a payload"
-        return Taken(contender, answer.revision, job, payload.value, deliveries)
+        # The claim is deleted last, so that watching consumers never see the job as free.
+        prefixes = keys.job, keys.payload, keys.deliveries, keys.held
+        completion = Completion(tuple(prefix + job for prefix in prefixes))
+        return Taken(contender, answer.revision, job, payload.value, deliveries, completion)
 
     async def _finish(self, taken: Taken) -> bool:
         """Delete a completed job from the queue, and return True. If this consumer has lost its

@@ -11,6 +11,7 @@ writes to one key are merged into one.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from kvorum._core.routing import RoutingTable
@@ -26,11 +27,25 @@ from kvorum._operations import (
     as_bytes,
     as_int64,
     as_key,
+    as_ttl_ms,
     write_operation,
 )
-from kvorum._types import Item
+from kvorum._types import Duration, Item
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.bounds import out_of_bounds
+
+
+@dataclass(frozen=True, slots=True)
+class KeepingPut(Put):
+    """A put that keeps the key's lease or TTL. `ttl` applies only if it creates the key."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExpiringIncrement(Increment):
+    """An increment that sets `ttl` if it creates the key."""
+
+    ttl: Duration | None = None
+
 
 Write: TypeAlias = Put | Delete | Increment
 """A put, delete or increment operation that a transaction buffers until it commits. Keys and values
@@ -71,21 +86,32 @@ def combined(earlier: Write | None, later: Write) -> Write:
     >>> combined(Increment("n", -5, minimum=0), Increment("n", 2, minimum=1))
     Increment(key='n', by=-3, minimum=2, maximum=None)
     """
-    if earlier is None or not isinstance(later, Increment):
+    if earlier is None or not isinstance(later, (Increment, KeepingPut)):
         return later
+    if isinstance(later, KeepingPut):
+        if isinstance(earlier, Increment):
+            return replace(later, ttl=_first_ttl(earlier))
+        if isinstance(earlier, Put):
+            return replace(earlier, value=later.value)
+        return Put(later.key, later.value)
     if isinstance(earlier, Increment):
         by = as_int64(earlier.by + later.by, "by")
         # The bounds of the first sum, shifted by the second increment, also bound the second sum.
         minima = [later.minimum, _moved(earlier.minimum, later.by)]
         maxima = [later.maximum, _moved(earlier.maximum, later.by)]
-        return Increment(
-            later.key,
-            by,
-            max((bound for bound in minima if bound is not None), default=None),
-            min((bound for bound in maxima if bound is not None), default=None),
+        return replace(
+            earlier,
+            by=by,
+            minimum=max((bound for bound in minima if bound is not None), default=None),
+            maximum=min((bound for bound in maxima if bound is not None), default=None),
         )
-    value = as_bytes(earlier.value, "value") if isinstance(earlier, Put) else None
-    return Put(later.key, sum_of(value, later))
+    if isinstance(earlier, Put):
+        return replace(earlier, value=sum_of(as_bytes(earlier.value, "value"), later))
+    return Put(later.key, sum_of(None, later), ttl=_first_ttl(later))
+
+
+def _first_ttl(write: Write) -> Duration | None:
+    return write.ttl if isinstance(write, ExpiringIncrement) else None
 
 
 def _moved(bound: int | None, by: int) -> int | None:
@@ -148,11 +174,13 @@ class Scanned:
 class Parts:
     """Records what one transaction has read, and buffers its writes until it commits."""
 
-    __slots__ = ("_reads", "_revisions", "_scans", "writes")
+    __slots__ = ("_reads", "_revisions", "_scans", "appends", "writes")
 
     def __init__(self) -> None:
         self.writes: dict[bytes, Write] = {}
         """The buffered writes by key."""
+        self.appends: list[tuple[bytes, bytes]] = []
+        """The prefix and value of each sequential put."""
         self._revisions: dict[int, int] = {}
         self._reads: dict[bytes, int] = {}
         self._scans: list[Scanned] = []
@@ -160,7 +188,12 @@ class Parts:
     @property
     def is_empty(self) -> bool:
         """Whether the transaction has no reads, scans or writes."""
-        return not (self.writes or self._reads or self._scans)
+        return not (self.has_writes or self.has_observed)
+
+    @property
+    def has_writes(self) -> bool:
+        """Whether the commit changes anything."""
+        return bool(self.writes or self.appends)
 
     @property
     def has_observed(self) -> bool:
@@ -273,7 +306,15 @@ class Parts:
                     count=count,
                 )
         for key, write in self.writes.items():
-            write_operation(part_of(table.group_of(key)).writes.add(), write)
+            operation = part_of(table.group_of(key)).writes.add()
+            write_operation(operation, write)
+            if isinstance(write, KeepingPut):
+                operation.put.ignore_lease = True
+            elif ttl := _first_ttl(write):
+                operation.increment.ttl_ms = as_ttl_ms(ttl)
+        for prefix, value in self.appends:
+            put = part_of(table.group_of(prefix)).writes.add().put
+            put.key, put.value, put.sequential = prefix, value, True
         return dict(sorted(parts.items()))
 
 

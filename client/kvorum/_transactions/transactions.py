@@ -1,4 +1,4 @@
-"""The public `Transaction` class and the transaction methods of `AsyncClient`.
+"""The public `Transaction` class.
 
 Reads are optimistic: a leader responds without confirming its leadership, because all reads are
 validated at the end. A read-only transaction validates that its reads are unchanged and not locked,
@@ -13,17 +13,23 @@ Other clients can make a commit fail in two ways:
 """
 
 import asyncio
-import functools
-import math
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from contextlib import closing
+from collections.abc import AsyncIterator, Iterable, Mapping
 from types import TracebackType
-from typing import Literal, Self, TypeAlias, TypeVar, cast
+from typing import Literal, Self, SupportsIndex, TypeAlias, TypeVar
 
-from kvorum._blocking import Blocking, BlockingContext, attribute, blocking, iterating, plain
+from kvorum._blocking import (
+    Blocking,
+    BlockingContext,
+    asynchronous,
+    attribute,
+    blocking,
+    iterating,
+    plain,
+)
 from kvorum._core import scan as _scan
-from kvorum._core.results import GET_AT, RANGE, RECOVERED, TRANSACTIONS, VALIDATED, Decoder
+from kvorum._core.results import GET_AT, RANGE, VALIDATED, Decoder
+from kvorum._core.routing import RoutingTable
 from kvorum._errors import (
     ClientClosed,
     Compacted,
@@ -40,55 +46,51 @@ from kvorum._errors import (
     Unavailable,
     UnknownOutcome,
 )
-from kvorum._io.caller import Caller
+from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
-from kvorum._io.user_warning import prepare_warning
-from kvorum._kv.fence import Fence, Holding, check_cluster, fences_of, find_loss
-from kvorum._kv.key_value import KeyValue
+from kvorum._io.user_warning import prepare_warning, warn_if_string
+from kvorum._kv.fence import Fence, check_cluster, find_loss
+from kvorum._kv.jobs import AnyJob, AnyQueue, Completion
+from kvorum._kv.key_dict import KeyDict
+from kvorum._kv.lease import grant_in
 from kvorum._operations import (
     REQUEST_BYTES_MAX,
     Delete,
-    Increment,
     Put,
     as_bytes,
     as_int64,
     as_key,
+    as_ttl_ms,
     range_of,
 )
 from kvorum._transactions.coordinator import (
     Coordinator,
-    identity_of,
-    joined,
     primary_of,
-    transaction_info_of,
 )
-from kvorum._transactions.early_locks import early_locks
-from kvorum._transactions.parts import Parts, Scanned, Write, written_item
+from kvorum._transactions.parts import (
+    ExpiringIncrement,
+    KeepingPut,
+    Parts,
+    Scanned,
+    Write,
+    written_item,
+)
 from kvorum._transactions.retries import Retries
 from kvorum._transactions.round import send_last_message, send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
-from kvorum._types import Bytes, Duration, Item, ScanResult, TransactionInfo
+from kvorum._types import Bytes, Duration, Item, ScanResult
 from kvorum_proto.command_pb2 import (
-    ABORTED,
-    COMMITTED,
-    FORGOTTEN,
-    PENDING,
-    CommandBatch,
     Query,
     TransactionId,
-    TransactionOutcome,
     TransactionPart,
 )
+from kvorum_proto.levels import WRITE_OPTIONS_LEVEL
 from kvorum_proto.wire.transaction_ids import text_of
+from kvorum_proto.wire.txns import has_write_options
 
 T = TypeVar("T")
 
-ATTEMPTS_MAX = 100
-READ_FAILURES_MAX = 3
-"""The number of consecutive failed attempts after which a read-only transaction locks its keys
-before reading them, unless it is already making writers wait through a `Reservation`.
-"""
 PAGE_ITEMS = 1000
 NOTE_SECONDS_MAX = 1.0
 """How long a `with` block delays its exception to find out whether its reads were stale."""
@@ -101,15 +103,6 @@ Protocol: TypeAlias = Literal["2pc", "3pc"]
 COORDINATORS: dict[Protocol, type[Coordinator] | type[ThreePhaseCoordinator]] = {
     "2pc": Coordinator,
     "3pc": ThreePhaseCoordinator,
-}
-
-Outcome: TypeAlias = Literal["committed", "aborted", "pending", "unknown"]
-
-_OUTCOMES: dict[TransactionOutcome, Outcome] = {
-    COMMITTED: "committed",
-    ABORTED: "aborted",
-    PENDING: "pending",
-    FORGOTTEN: "unknown",
 }
 
 
@@ -142,6 +135,7 @@ class Transaction:
         """The retry state of `run_transaction`; None for a transaction that runs once."""
         self._parts = Parts()
         self._fences = fences
+        self._completions: list[Completion] = []
         self._attempted: dict[int, TransactionPart] = {}
         """The reads and writes that this transaction tried to commit, by Raft group. Empty until
         the commit starts.
@@ -216,6 +210,51 @@ class Transaction:
             if query.get.revision or self._parts.agree(group, revision):
                 return self._parts.remember(name, item)
 
+    async def get_many(self, keys: Iterable[Bytes]) -> KeyDict[Item | None]:
+        """Read many keys concurrently, each as in `get`.
+
+        Args:
+            keys: The keys.
+
+        Returns:
+            The item for each key, or None for an absent key.
+
+        Example::
+
+            await kv.put("a", "1")
+            async with kv.transaction() as t:
+                items = await t.get_many(["a", "b"])
+            assert items["a"].value == b"1" and items["b"] is None
+        """
+        self._check_open()
+        warn_if_string(keys, "keys")
+        caller, parts, unread = self._caller, self._parts, []
+        items: dict[bytes, Item | None] = dict.fromkeys(map(as_key, keys))
+        for name in items:
+            if isinstance(write := parts.writes.get(name), (Put, Delete)):
+                items[name] = written_item(name, write, None)
+            else:
+                unread.append(name)
+        table = await caller.table("get", self._timeout)
+
+        def start(read: tuple[bytes, int]) -> Pending[tuple[int, Item | None]]:
+            query = Query(consistency=Query.OPTIMISTIC)
+            query.get.key, query.get.revision = read
+            return caller.start_query(caller.route(table, read[0]), query, GET_AT, self._timeout)
+
+        while reads := [(name, parts.revision_of(table.group_of(name))) for name in unread]:
+            try:
+                results = await caller.finish_each(start, reads)
+            except Compacted as error:
+                raise _too_old(error) from error
+            unread = []
+            for (name, requested), (revision, item) in zip(reads, results, strict=True):
+                if requested or parts.agree(table.group_of(name), revision):
+                    items[name] = parts.remember(name, item)
+                else:
+                    unread.append(name)
+        return KeyDict(items.items())
+
     def scan(
         self,
         start: Bytes | None = None,
@@ -286,18 +325,30 @@ class Transaction:
         try:
             return await self._caller.query(route, query, decoder, self._timeout)
         except Compacted as error:
-            raise Conflict(
-                f"the transaction's snapshot is too old ({error}); retry the transaction", None
-            ) from error
+            raise _too_old(error) from error
 
     # --- Writing ---
 
-    def put(self, key: Bytes, value: Bytes) -> None:
+    def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        lease: SupportsIndex | None = None,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+    ) -> None:
         """Store a value when the transaction commits.
+
+        The options exclude each other, and need feature level 7. Without one, the key does not
+        expire, even if it did before.
 
         Args:
             key: The key.
             value: The value.
+            lease: A `Lease` or a lease id. The key is deleted when the lease ends.
+            ttl: Delete the key this many seconds after the commit.
+            keep_ttl: Keep the key's current lease or TTL, if it has one.
 
         Raises:
             InvalidRequest: The key is reserved, or the transaction has ended.
@@ -309,7 +360,12 @@ class Transaction:
             assert (await kv.get("color")).value == b"red"
         """
         name = as_key(key)
-        self._write(name, Put(name, as_bytes(value, "value")))
+        if (lease is not None) + (ttl is not None) + bool(keep_ttl) > 1:
+            raise InvalidRequest("give only one of keep_ttl, lease and ttl")
+        if ttl is not None:
+            as_ttl_ms(ttl)
+        kind = KeepingPut if keep_ttl else Put
+        self._write(name, kind(name, as_bytes(value, "value"), lease=asynchronous(lease), ttl=ttl))
 
     def delete(self, key: Bytes) -> None:
         """Delete a key when the transaction commits. Deleting an absent key is not an error.
@@ -337,6 +393,7 @@ class Transaction:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
+        ttl: Duration | None = None,
     ) -> None:
         """Add to a decimal integer when the transaction commits.
 
@@ -348,6 +405,8 @@ class Transaction:
             by: The number to add; may be negative.
             minimum: The lowest allowed result.
             maximum: The highest allowed result.
+            ttl: If the commit creates the key, delete it after this many seconds. An existing key
+                keeps its expiry. Needs feature level 7.
 
         Raises:
             NotAnInteger: The stored value is not a decimal integer.
@@ -360,14 +419,70 @@ class Transaction:
             assert (await kv.get("stock")).value == b"5"
         """
         name = as_key(key)
-        self._write(name, Increment(name, as_int64(by, "by"), minimum, maximum))
+        if ttl is not None:
+            as_ttl_ms(ttl)
+        self._write(name, ExpiringIncrement(name, as_int64(by, "by"), minimum, maximum, ttl))
+
+    def enqueue(self, queue: AnyQueue | Blocking[AnyQueue], value: Bytes) -> None:
+        """Append a job to a queue when the transaction commits. Needs feature level 7.
+
+        Args:
+            queue: A `Queue` of the same client. Its new jobs keep the order of the calls.
+            value: The job's payload.
+
+        Example::
+
+            async with kv.transaction() as t:
+                t.put("user/ada", "new")
+                t.enqueue(kv.queue("welcome"), "ada")
+            assert await kv.queue("welcome").size() == 1
+        """
+        self._check_open()
+        original: object = asynchronous(queue)
+        if not isinstance(original, AnyQueue):
+            raise TypeError(f"queue must come from kv.queue(name), not be {type(queue).__name__}")
+        self._parts.appends += original._appends(self._caller, as_bytes(value, "value"))
+        self._expect_commit(original)
+
+    def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:
+        """Delete a job when the transaction commits, so that the writes happen once per job.
+
+        This implies `holding=job`. After the commit, leaving the job's block has no effect. After
+        `UnknownOutcome`, the job is delivered again only if the transaction did not commit.
+
+        Args:
+            job: A `Job` of the same client. Its block must enclose the commit.
+
+        Raises:
+            LeaseLost: The job has been lost. Usually raised by the commit.
+
+        Example::
+
+            await kv.queue("payments").put("30")
+            async with kv.queue("payments").take() as job, kv.transaction() as t:
+                t.increment("revenue", by=int(job.value))
+                t.finish(job)
+        """
+        self._check_open()
+        original: object = asynchronous(job)
+        if not isinstance(original, AnyJob):
+            raise TypeError(f"job must come from queue.take(), not be {type(job).__name__}")
+        fence, completion = original._completion(self._caller)
+        self._fences += (fence,)
+        self._completions.append(completion)
+        completion.transactions += 1
+        for key in completion.keys:
+            self._write(key, Delete(key))
 
     def _write(self, key: bytes, write: Write) -> None:
         self._check_open()
         self._parts.write(key, write)
+        self._expect_commit(key[:60])
+
+    def _expect_commit(self, written: object) -> None:
         if not self._is_entered and self._warning is None:
             message = (
-                f"the transaction that writes {key[:60]!r} was never committed, so its writes were "
+                f"the transaction that writes {written!r} was never committed, so its writes were "
                 "discarded; use it in a 'with' or 'async with' block, which commits when it ends"
             )
             self._warning = weakref.finalize(self, prepare_warning(message))
@@ -393,8 +508,24 @@ class Transaction:
     ) -> None:
         self._is_over = True
         if error is not None:
+            self._return_jobs()
             await self._check_cause(error)
             return
+        try:
+            await self._conclude()
+        except KvorumError as failure:
+            if not isinstance(failure, UnknownOutcome):
+                self._return_jobs()
+            raise
+        for completion in self._completions:
+            completion.is_committed = True
+
+    def _return_jobs(self) -> None:
+        """Leave the jobs to their own blocks, because this transaction will never commit."""
+        while self._completions:
+            self._completions.pop().transactions -= 1
+
+    async def _conclude(self) -> None:
         if self._parts.is_empty and not self._fences:
             return
         is_blind = not self._parts.has_reads
@@ -422,6 +553,7 @@ class Transaction:
         if is_unrelated or not self._parts.has_observed:
             return
         self._parts.writes.clear()
+        self._parts.appends.clear()
         try:
             if self._retries is not None:
                 await self._end(self._retries)
@@ -456,15 +588,18 @@ class Transaction:
             part = parts.setdefault(table.group_of(fence._key), TransactionPart())
             part.scans.append(fence._read())
         _check_sizes(parts)
+        if any(map(has_write_options, parts.values())):
+            self._check_level()
+            await self._grant_leases(table)
         self._attempted = parts
-        if self._parts.writes and budget.is_exhausted:
+        if self._parts.has_writes and budget.is_exhausted:
             raise DeadlineExceeded(
                 "the timeout expired before the transaction could commit; nothing was written"
             )
         while True:
             started_at = loop.time()
             try:
-                if self._parts.writes:
+                if self._parts.has_writes:
                     return await self._commit(parts, retries)
                 return await self._validate(parts, budget.deadline)
             except RETRIED as error:
@@ -473,13 +608,30 @@ class Transaction:
                 # The holder of the lock is probably about to change the keys that were read. In
                 # that case, retrying only the commit is futile, so let `run_transaction` rerun the
                 # whole transaction.
-                must_read_again = self._is_repeated and self._parts.writes and self._parts.has_reads
+                must_read_again = (
+                    self._is_repeated and self._parts.has_writes and self._parts.has_reads
+                )
                 if (
                     not isinstance(error, Locked)
                     or must_read_again
                     or not await retries.wait(parts, error)
                 ):
                     raise
+
+    def _check_level(self) -> None:
+        if (level := self._caller.dispatcher.directory.level) < WRITE_OPTIONS_LEVEL:
+            raise InvalidRequest(
+                f"TTLs, leases and jobs in transactions need feature level {WRITE_OPTIONS_LEVEL}, "
+                f"the cluster is at {level}; run 'kvorum cluster level {WRITE_OPTIONS_LEVEL}'"
+            )
+
+    async def _grant_leases(self, table: RoutingTable) -> None:
+        try:
+            for key, write in self._parts.writes.items():
+                if isinstance(write, Put):
+                    await grant_in(table.group_of(key), write.lease)
+        except UnknownOutcome as error:
+            raise Unavailable(f"could not grant a lease; nothing was written: {error}") from error
 
     async def _validate(self, parts: dict[int, TransactionPart], deadline: float) -> None:
         """Verify that this transaction's reads form a consistent snapshot across Raft groups. Raise
@@ -516,6 +668,10 @@ class Transaction:
             send_last_message(self._caller, primary, coordinator.last_message())
 
 
+def _too_old(error: Compacted) -> Conflict:
+    return Conflict(f"the transaction's snapshot is too old ({error}); retry the transaction", None)
+
+
 def _check_sizes(parts: Mapping[int, TransactionPart]) -> None:
     """Raise `LimitExceeded` if a transaction's reads and writes in any one partition exceed the
     request size limit. This check runs before any key is locked.
@@ -535,237 +691,10 @@ class BlockingTransaction(BlockingContext[Transaction]):
 
     id = attribute(Transaction.id)
     get = blocking(Transaction.get)
+    get_many = blocking(Transaction.get_many)
     scan = iterating(Transaction.scan)
     put = plain(Transaction.put)
     delete = plain(Transaction.delete)
     increment = plain(Transaction.increment)
-
-
-class TransactionMethods(KeyValue):
-    """Transaction methods of `AsyncClient`."""
-
-    def transaction(
-        self,
-        *,
-        protocol: Protocol = "2pc",
-        holding: Holding = None,
-        timeout: Duration | None = None,
-    ) -> Transaction:
-        """Create a serializable transaction over keys in any partitions.
-
-        Writes are buffered and committed atomically when the `async with` block ends. An exception
-        in the block discards them. The errors below are raised at the end of the block. Unless the
-        error is `UnknownOutcome`, nothing was written and the transaction can be retried;
-        `run_transaction` does that automatically.
-
-        Args:
-            protocol: `"2pc"` or `"3pc"`. With 3PC, a client that dies while committing does not
-                block others, but a commit across partitions takes one more round trip.
-            holding: Commit only while this lock or job is held, as in `put`.
-            timeout: The deadline for each read and for the commit, in seconds. With 2PC, it also
-                limits how long a client that dies while committing blocks others.
-
-        Returns:
-            A `Transaction` to enter with `async with`.
-
-        Raises:
-            Conflict: Data that the transaction read has changed.
-            Locked: Other transactions held locks on its keys until the deadline.
-            TransactionAborted: The transaction expired before it was decided.
-            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
-            UnknownOutcome: The transaction may be committed; call `transaction_outcome`.
-
-        Example::
-
-            await kv.put_many({"account/a": "100", "account/b": "0"})
-            async with kv.transaction() as t:
-                balance = int((await t.get("account/a")).value)
-                t.put("account/a", str(balance - 10))
-                t.increment("account/b", by=10)
-            assert (await kv.get("account/b")).value == b"10"
-        """
-        seconds = self._caller.seconds(timeout)
-        return Transaction(self._caller, protocol, seconds, fences=fences_of(holding))
-
-    async def run_transaction(
-        self,
-        function: Callable[[Transaction], Awaitable[T]],
-        *,
-        protocol: Protocol = "2pc",
-        attempts_max: int = ATTEMPTS_MAX,
-        holding: Holding = None,
-        timeout: Duration | None = None,
-    ) -> T:
-        """Run a function in a transaction, and retry it after conflicts.
-
-        The first retries follow a random delay. After that, transactions that compete for the same
-        keys take turns, so that every client makes progress. An exception from `function` discards
-        the writes. It propagates if the reads were valid; otherwise `function` runs again. When the
-        attempts or the time run out, the error of the last attempt is raised.
-
-        Args:
-            function: A coroutine function (a plain function for `Client`) that receives the
-                transaction. It may be called many times, so it should have no side effects.
-            protocol: `"2pc"` or `"3pc"`; see `transaction`.
-            attempts_max: The maximum number of attempts.
-            holding: Commit only while this lock or job is held, as in `put`.
-            timeout: The deadline for all attempts together, in seconds.
-
-        Returns:
-            The return value of `function`.
-
-        Raises:
-            Conflict: Data that the last attempt read has changed.
-            Locked: Other transactions held locks during the last attempt.
-            TransactionAborted: The last attempt expired before it could commit.
-            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
-            UnknownOutcome: The transaction may be committed. It is not retried.
-
-        Example::
-
-            async def move(t):
-                box = await t.get("box/1")
-                if box is not None:
-                    t.put("box/2", box.value)
-                    t.delete("box/1")
-                return box
-
-            await kv.put("box/1", "a hat")
-            assert (await kv.run_transaction(move)).value == b"a hat"
-            assert (await kv.get("box/1")) is None
-        """
-        if attempts_max < 1:
-            raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
-        caller, attempts, read_failures, last_error = self._caller, 1, 0, None
-        attempted: dict[int, TransactionPart] = {}
-        fences = fences_of(holding)
-        with closing(Retries(caller, caller.seconds(timeout))) as retries:
-            while True:
-                may_repeat = attempts < attempts_max
-                t = Transaction(
-                    caller,
-                    protocol,
-                    math.inf,
-                    retries=retries,
-                    is_repeated=may_repeat,
-                    fences=fences,
-                )
-                try:
-                    # A ticket means that the keys are reserved, so writers wait even without locks.
-                    if read_failures < READ_FAILURES_MAX or retries.ticket:
-                        async with t:
-                            return await function(t)
-                    async with early_locks(caller, attempted, t._timeout) as release, t:
-                        result = await function(t)
-                        if t._parts.writes:
-                            release()
-                        return result
-                except RETRIED as error:
-                    last_error, attempted = error, t._attempted
-                    read_failures = read_failures + 1 if attempted and not t._parts.writes else 0
-                    if not may_repeat or not await retries.wait(attempted, error):
-                        raise
-                    attempts += 1
-                except DeadlineExceeded as error:
-                    if last_error is not None and retries.budget.is_exhausted:
-                        raise last_error from error  # more informative than the timeout
-                    raise
-
-    async def transaction_outcome(
-        self, transaction: str, *, timeout: Duration | None = None
-    ) -> Outcome:
-        """Look up the outcome of a transaction, for example after `UnknownOutcome`.
-
-        Args:
-            transaction: The id, from `Transaction.id` or `UnknownOutcome.transaction`.
-            timeout: The deadline in seconds. Defaults to the client's `timeout`.
-
-        Returns:
-            `"committed"`, `"aborted"`, `"pending"` or `"unknown"`. A pending transaction may still
-            commit, and is decided at the latest when it expires. The outcome is unknown once the
-            cluster has deleted the record, by default after ten minutes.
-
-        Raises:
-            InvalidRequest: `transaction` is not a valid id.
-
-        Example::
-
-            async with kv.transaction() as t:
-                t.put("color", "red")
-            assert await kv.transaction_outcome(t.id) == "committed"
-        """
-        identity = identity_of(transaction)
-        batch = CommandBatch()
-        batch.submissions.add().recover.transaction.CopyFrom(identity)
-        table = await self._caller.table("transaction", timeout)
-        route = self._caller.dispatcher.route(table.known(identity.primary))
-        call = self._caller.start_idempotent(route, batch, RECOVERED, timeout)
-        return _OUTCOMES[await self._caller.finish(call)]
-
-    async def transactions(self, *, timeout: Duration | None = None) -> tuple[TransactionInfo, ...]:
-        """List the transactions that are still in progress in at least one partition.
-
-        A transaction that finishes during this call may still be listed.
-
-        Args:
-            timeout: The deadline in seconds. Defaults to the client's `timeout`.
-
-        Returns:
-            The transactions, oldest first. Usually there are none.
-
-        Example::
-
-            for info in await kv.transactions():
-                print(info.id, info.outcome, info.age)
-        """
-        table = await self._caller.table("transactions", timeout)
-        query = Query()
-        query.transactions.SetInParent()
-        calls = [
-            self._caller.start_query(
-                self._caller.dispatcher.route(group), query, TRANSACTIONS, timeout
-            )
-            for group in table.groups
-        ]
-        found: dict[str, TransactionInfo] = {}
-        for group, parts in zip(table.groups, await self._caller.finish_all(calls), strict=True):
-            for part in parts:
-                name = text_of(part.transaction)
-                log_time = await self._caller.log_time(part.transaction.primary, timeout)
-                info = transaction_info_of(part, group, log_time)
-                found[name] = joined(found[name], info) if name in found else info
-        return tuple(sorted(found.values(), key=lambda info: -info.age))
-
-
-_run_transaction = blocking(TransactionMethods.run_transaction)
-
-
-def blocking_run_transaction(
-    self: Blocking[TransactionMethods],
-    function: Callable[[BlockingTransaction], T],
-    *,
-    protocol: Protocol = "2pc",
-    attempts_max: int = ATTEMPTS_MAX,
-    holding: Holding = None,
-    timeout: Duration | None = None,
-) -> T:
-    """Run the synchronous `function` in a transaction, and retry it after conflicts. This is the
-    blocking version of `run_transaction`; `function` receives a `BlockingTransaction`.
-    """
-
-    def with_twin(t: Transaction) -> T:
-        return function(BlockingTransaction(t, self._thread))
-
-    # `_blocking` runs the function in the caller's thread and makes it awaitable.
-    awaitable = cast("Callable[[Transaction], Awaitable[T]]", with_twin)
-    return _run_transaction(
-        self,
-        awaitable,
-        protocol=protocol,
-        attempts_max=attempts_max,
-        holding=holding,
-        timeout=timeout,
-    )
-
-
-functools.update_wrapper(blocking_run_transaction, TransactionMethods.run_transaction)
+    enqueue = plain(Transaction.enqueue)
+    finish = plain(Transaction.finish)

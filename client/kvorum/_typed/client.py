@@ -12,8 +12,9 @@ from kvorum._kv.watch import Places
 from kvorum._operations import as_key
 from kvorum._recipes.methods import RecipeMethods
 from kvorum._recipes.optimistic import ATTEMPTS_MAX
-from kvorum._transactions import transactions
-from kvorum._transactions.transactions import Protocol, Transaction, TransactionMethods
+from kvorum._transactions import methods
+from kvorum._transactions.methods import TransactionMethods
+from kvorum._transactions.transactions import Protocol, Transaction
 from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._typed.view import BlockingTypedView, TypedView
@@ -235,7 +236,7 @@ class TypedClient(Generic[T]):
         function: Callable[[TypedTransaction[T]], Awaitable[R]],
         *,
         protocol: Protocol = "2pc",
-        attempts_max: int = transactions.ATTEMPTS_MAX,
+        attempts_max: int = methods.ATTEMPTS_MAX,
         holding: Holding = None,
         timeout: Duration | None = None,
     ) -> R:
@@ -395,7 +396,7 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
         function: Callable[[BlockingTypedTransaction[T]], R],
         *,
         protocol: Protocol = "2pc",
-        attempts_max: int = transactions.ATTEMPTS_MAX,
+        attempts_max: int = methods.ATTEMPTS_MAX,
         holding: Holding = None,
         timeout: Duration | None = None,
     ) -> R:

@@ -1,13 +1,15 @@
 """A transaction whose values a codec converts."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from types import TracebackType
-from typing import Generic, Self, TypeVar
+from typing import Generic, Self, SupportsIndex, TypeVar
 
-from kvorum._blocking import BlockingContext, attribute, blocking, iterating, plain
+from kvorum._blocking import Blocking, BlockingContext, attribute, blocking, iterating, plain
+from kvorum._kv.jobs import AnyJob, AnyQueue
+from kvorum._kv.key_dict import KeyDict
 from kvorum._transactions.transactions import Transaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
-from kvorum._types import Bytes
+from kvorum._types import Bytes, Duration
 
 T = TypeVar("T")
 
@@ -54,6 +56,21 @@ class TypedTransaction(Generic[T]):
         """
         return typed_item(await self._transaction.get(key), self._codec)
 
+    async def get_many(self, keys: Iterable[Bytes]) -> KeyDict[TypedItem[T] | None]:
+        """Read many keys concurrently.
+
+        Returns:
+            The item for each key, or None for an absent key.
+
+        Example::
+
+            await kv.put("size", "3")
+            async with kv.typed(JSON).transaction() as t:
+                assert (await t.get_many(["size", "color"]))["size"].value == 3
+        """
+        items = await self._transaction.get_many(keys)
+        return KeyDict((key, typed_item(item, self._codec)) for key, item in items.items())
+
     def scan(
         self,
         start: Bytes | None = None,
@@ -74,7 +91,15 @@ class TypedTransaction(Generic[T]):
         items = self._transaction.scan(start, end, prefix=prefix, limit=limit, reverse=reverse)
         return typed_items(items, self._codec)
 
-    def put(self, key: Bytes, value: T) -> None:
+    def put(
+        self,
+        key: Bytes,
+        value: T,
+        *,
+        lease: SupportsIndex | None = None,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+    ) -> None:
         """Encode `value` now, and store it when the transaction commits.
 
         Example::
@@ -83,7 +108,9 @@ class TypedTransaction(Generic[T]):
                 t.put("hosts", ["db1"])
             assert (await kv.get("hosts")).json() == ["db1"]
         """
-        self._transaction.put(key, self._codec.encode(value))
+        self._transaction.put(
+            key, self._codec.encode(value), lease=lease, ttl=ttl, keep_ttl=keep_ttl
+        )
 
     def delete(self, key: Bytes) -> None:
         """Delete a key when the transaction commits.
@@ -97,6 +124,28 @@ class TypedTransaction(Generic[T]):
         """
         self._transaction.delete(key)
 
+    def enqueue(self, queue: AnyQueue | Blocking[AnyQueue], value: T) -> None:
+        """Encode `value` now, and append it to `queue` when the transaction commits.
+
+        Example::
+
+            async with kv.typed(JSON).transaction() as t:
+                t.enqueue(kv.queue("letters"), {"to": "ada"})
+        """
+        self._transaction.enqueue(queue, self._codec.encode(value))
+
+    def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:
+        """Delete `job` when the transaction commits.
+
+        Example::
+
+            await kv.queue("builds").put("main")
+            async with kv.queue("builds").take() as job, kv.typed(JSON).transaction() as t:
+                t.put("build", {"passed": True})
+                t.finish(job)
+        """
+        self._transaction.finish(job)
+
 
 class BlockingTypedTransaction(BlockingContext[TypedTransaction[T]]):
     """Blocking version of `TypedTransaction`, with the same methods and properties.
@@ -106,6 +155,9 @@ class BlockingTypedTransaction(BlockingContext[TypedTransaction[T]]):
 
     id = attribute(TypedTransaction[T].id)
     get = blocking(TypedTransaction[T].get)
+    get_many = blocking(TypedTransaction[T].get_many)
     scan = iterating(TypedTransaction[T].scan)
     put = plain(TypedTransaction[T].put)
     delete = plain(TypedTransaction[T].delete)
+    enqueue = plain(TypedTransaction[T].enqueue)
+    finish = plain(TypedTransaction[T].finish)

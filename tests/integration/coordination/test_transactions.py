@@ -16,7 +16,7 @@ from kvorum import (
     OutOfBounds,
     Transaction,
 )
-from kvorum._transactions.transactions import Outcome
+from kvorum._transactions.methods import Outcome
 from kvorum_cli.exits import Exit
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,

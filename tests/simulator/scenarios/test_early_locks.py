@@ -10,7 +10,8 @@ import pytest
 
 from kvorum import AsyncClient, Conflict
 from kvorum._transactions.early_locks import early_locks, unvalidated_part
-from kvorum._transactions.transactions import READ_FAILURES_MAX, Transaction
+from kvorum._transactions.methods import READ_FAILURES_MAX
+from kvorum._transactions.transactions import Transaction
 from kvorum_proto.command_pb2 import KeyRead, RangeRead, TransactionPart
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import run_processes

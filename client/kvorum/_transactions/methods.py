@@ -1,0 +1,285 @@
+"""The transaction methods of `AsyncClient`."""
+
+import functools
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from typing import Literal, TypeAlias, TypeVar, cast
+
+from kvorum._blocking import Blocking, blocking
+from kvorum._core.results import RECOVERED, TRANSACTIONS
+from kvorum._errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+)
+from kvorum._kv.fence import Holding, fences_of
+from kvorum._kv.key_value import KeyValue
+from kvorum._transactions.coordinator import (
+    identity_of,
+    joined,
+    transaction_info_of,
+)
+from kvorum._transactions.early_locks import early_locks
+from kvorum._transactions.retries import Retries
+from kvorum._transactions.transactions import RETRIED, BlockingTransaction, Protocol, Transaction
+from kvorum._types import Duration, TransactionInfo
+from kvorum_proto.command_pb2 import (
+    ABORTED,
+    COMMITTED,
+    FORGOTTEN,
+    PENDING,
+    CommandBatch,
+    Query,
+    TransactionOutcome,
+    TransactionPart,
+)
+from kvorum_proto.wire.transaction_ids import text_of
+
+T = TypeVar("T")
+
+ATTEMPTS_MAX = 100
+READ_FAILURES_MAX = 3
+"""The number of consecutive failed attempts after which a read-only transaction locks its keys
+before reading them, unless it is already making writers wait through a `Reservation`.
+"""
+
+Outcome: TypeAlias = Literal["committed", "aborted", "pending", "unknown"]
+
+_OUTCOMES: dict[TransactionOutcome, Outcome] = {
+    COMMITTED: "committed",
+    ABORTED: "aborted",
+    PENDING: "pending",
+    FORGOTTEN: "unknown",
+}
+
+
+class TransactionMethods(KeyValue):
+    """Transaction methods of `AsyncClient`."""
+
+    def transaction(
+        self,
+        *,
+        protocol: Protocol = "2pc",
+        holding: Holding = None,
+        timeout: Duration | None = None,
+    ) -> Transaction:
+        """Create a serializable transaction over keys in any partitions.
+
+        Writes are buffered and committed atomically when the `async with` block ends. An exception
+        in the block discards them. The errors below are raised at the end of the block. Unless the
+        error is `UnknownOutcome`, nothing was written and the transaction can be retried;
+        `run_transaction` does that automatically.
+
+        Args:
+            protocol: `"2pc"` or `"3pc"`. With 3PC, a client that dies while committing does not
+                block others, but a commit across partitions takes one more round trip.
+            holding: Commit only while this lock or job is held, as in `put`.
+            timeout: The deadline for each read and for the commit, in seconds. With 2PC, it also
+                limits how long a client that dies while committing blocks others.
+
+        Returns:
+            A `Transaction` to enter with `async with`.
+
+        Raises:
+            Conflict: Data that the transaction read has changed.
+            Locked: Other transactions held locks on its keys until the deadline.
+            TransactionAborted: The transaction expired before it was decided.
+            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
+            UnknownOutcome: The transaction may be committed; call `transaction_outcome`.
+
+        Example::
+
+            await kv.put_many({"account/a": "100", "account/b": "0"})
+            async with kv.transaction() as t:
+                balance = int((await t.get("account/a")).value)
+                t.put("account/a", str(balance - 10))
+                t.increment("account/b", by=10)
+            assert (await kv.get("account/b")).value == b"10"
+        """
+        seconds = self._caller.seconds(timeout)
+        return Transaction(self._caller, protocol, seconds, fences=fences_of(holding))
+
+    async def run_transaction(
+        self,
+        function: Callable[[Transaction], Awaitable[T]],
+        *,
+        protocol: Protocol = "2pc",
+        attempts_max: int = ATTEMPTS_MAX,
+        holding: Holding = None,
+        timeout: Duration | None = None,
+    ) -> T:
+        """Run a function in a transaction, and retry it after conflicts.
+
+        The first retries follow a random delay. After that, transactions that compete for the same
+        keys take turns, so that every client makes progress. An exception from `function` discards
+        the writes. It propagates if the reads were valid; otherwise `function` runs again. When the
+        attempts or the time run out, the error of the last attempt is raised.
+
+        Args:
+            function: A coroutine function (a plain function for `Client`) that receives the
+                transaction. It may be called many times, so it should have no side effects.
+            protocol: `"2pc"` or `"3pc"`; see `transaction`.
+            attempts_max: The maximum number of attempts.
+            holding: Commit only while this lock or job is held, as in `put`.
+            timeout: The deadline for all attempts together, in seconds.
+
+        Returns:
+            The return value of `function`.
+
+        Raises:
+            Conflict: Data that the last attempt read has changed.
+            Locked: Other transactions held locks during the last attempt.
+            TransactionAborted: The last attempt expired before it could commit.
+            LeaseLost: A job or lock (`LockLost`) in `holding` has been lost. Do not retry.
+            UnknownOutcome: The transaction may be committed. It is not retried.
+
+        Example::
+
+            async def move(t):
+                box = await t.get("box/1")
+                if box is not None:
+                    t.put("box/2", box.value)
+                    t.delete("box/1")
+                return box
+
+            await kv.put("box/1", "a hat")
+            assert (await kv.run_transaction(move)).value == b"a hat"
+            assert (await kv.get("box/1")) is None
+        """
+        if attempts_max < 1:
+            raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
+        caller, attempts, read_failures, last_error = self._caller, 1, 0, None
+        attempted: dict[int, TransactionPart] = {}
+        fences = fences_of(holding)
+        with closing(Retries(caller, caller.seconds(timeout))) as retries:
+            while True:
+                may_repeat = attempts < attempts_max
+                t = Transaction(
+                    caller,
+                    protocol,
+                    math.inf,
+                    retries=retries,
+                    is_repeated=may_repeat,
+                    fences=fences,
+                )
+                try:
+                    # A ticket means that the keys are reserved, so writers wait even without locks.
+                    if read_failures < READ_FAILURES_MAX or retries.ticket:
+                        async with t:
+                            return await function(t)
+                    async with early_locks(caller, attempted, t._timeout) as release, t:
+                        result = await function(t)
+                        if t._parts.has_writes:
+                            release()
+                        return result
+                except RETRIED as error:
+                    last_error, attempted = error, t._attempted
+                    read_failures = (
+                        read_failures + 1 if attempted and not t._parts.has_writes else 0
+                    )
+                    if not may_repeat or not await retries.wait(attempted, error):
+                        raise
+                    attempts += 1
+                except DeadlineExceeded as error:
+                    if last_error is not None and retries.budget.is_exhausted:
+                        raise last_error from error  # more informative than the timeout
+                    raise
+
+    async def transaction_outcome(
+        self, transaction: str, *, timeout: Duration | None = None
+    ) -> Outcome:
+        """Look up the outcome of a transaction, for example after `UnknownOutcome`.
+
+        Args:
+            transaction: The id, from `Transaction.id` or `UnknownOutcome.transaction`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            `"committed"`, `"aborted"`, `"pending"` or `"unknown"`. A pending transaction may still
+            commit, and is decided at the latest when it expires. The outcome is unknown once the
+            cluster has deleted the record, by default after ten minutes.
+
+        Raises:
+            InvalidRequest: `transaction` is not a valid id.
+
+        Example::
+
+            async with kv.transaction() as t:
+                t.put("color", "red")
+            assert await kv.transaction_outcome(t.id) == "committed"
+        """
+        identity = identity_of(transaction)
+        batch = CommandBatch()
+        batch.submissions.add().recover.transaction.CopyFrom(identity)
+        table = await self._caller.table("transaction", timeout)
+        route = self._caller.dispatcher.route(table.known(identity.primary))
+        call = self._caller.start_idempotent(route, batch, RECOVERED, timeout)
+        return _OUTCOMES[await self._caller.finish(call)]
+
+    async def transactions(self, *, timeout: Duration | None = None) -> tuple[TransactionInfo, ...]:
+        """List the transactions that are still in progress in at least one partition.
+
+        A transaction that finishes during this call may still be listed.
+
+        Args:
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The transactions, oldest first. Usually there are none.
+
+        Example::
+
+            for info in await kv.transactions():
+                print(info.id, info.outcome, info.age)
+        """
+        table = await self._caller.table("transactions", timeout)
+        query = Query()
+        query.transactions.SetInParent()
+        calls = [
+            self._caller.start_query(
+                self._caller.dispatcher.route(group), query, TRANSACTIONS, timeout
+            )
+            for group in table.groups
+        ]
+        found: dict[str, TransactionInfo] = {}
+        for group, parts in zip(table.groups, await self._caller.finish_all(calls), strict=True):
+            for part in parts:
+                name = text_of(part.transaction)
+                log_time = await self._caller.log_time(part.transaction.primary, timeout)
+                info = transaction_info_of(part, group, log_time)
+                found[name] = joined(found[name], info) if name in found else info
+        return tuple(sorted(found.values(), key=lambda info: -info.age))
+
+
+_run_transaction = blocking(TransactionMethods.run_transaction)
+
+
+def blocking_run_transaction(
+    self: Blocking[TransactionMethods],
+    function: Callable[[BlockingTransaction], T],
+    *,
+    protocol: Protocol = "2pc",
+    attempts_max: int = ATTEMPTS_MAX,
+    holding: Holding = None,
+    timeout: Duration | None = None,
+) -> T:
+    """Run the synchronous `function` in a transaction, and retry it after conflicts. This is the
+    blocking version of `run_transaction`; `function` receives a `BlockingTransaction`.
+    """
+
+    def with_twin(t: Transaction) -> T:
+        return function(BlockingTransaction(t, self._thread))
+
+    # `_blocking` runs the function in the caller's thread and makes it awaitable.
+    awaitable = cast("Callable[[Transaction], Awaitable[T]]", with_twin)
+    return _run_transaction(
+        self,
+        awaitable,
+        protocol=protocol,
+        attempts_max=attempts_max,
+        holding=holding,
+        timeout=timeout,
+    )
+
+
+functools.update_wrapper(blocking_run_transaction, TransactionMethods.run_transaction)
