@@ -821,10 +821,12 @@ class SetPassword(_message.Message):
     def __init__(self, name: _Optional[str] = ..., password: _Optional[_Union[PasswordHash, _Mapping]] = ...) -> None: ...
 
 class RemoveUser(_message.Message):
-    __slots__ = ("name",)
+    __slots__ = ("name", "keep_leases")
     NAME_FIELD_NUMBER: _ClassVar[int]
+    KEEP_LEASES_FIELD_NUMBER: _ClassVar[int]
     name: str
-    def __init__(self, name: _Optional[str] = ...) -> None: ...
+    keep_leases: bool
+    def __init__(self, name: _Optional[str] = ..., keep_leases: bool = ...) -> None: ...
 
 class AddRole(_message.Message):
     __slots__ = ("name",)
@@ -915,16 +917,18 @@ class TokenRenewal(_message.Message):
     def __init__(self, claims: _Optional[bytes] = ..., end: _Optional[int] = ...) -> None: ...
 
 class AuthState(_message.Message):
-    __slots__ = ("enabled", "token_key", "last_number", "version")
+    __slots__ = ("enabled", "token_key", "last_number", "version", "kept_owners")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     TOKEN_KEY_FIELD_NUMBER: _ClassVar[int]
     LAST_NUMBER_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    KEPT_OWNERS_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     token_key: bytes
     last_number: int
     version: int
-    def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
+    kept_owners: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
@@ -1045,12 +1049,14 @@ class LeaseQuery(_message.Message):
     def __init__(self, lease: _Optional[int] = ..., limit: _Optional[int] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class LeasesQuery(_message.Message):
-    __slots__ = ("after", "limit")
+    __slots__ = ("owner", "after", "limit")
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    owner: int
     after: int
     limit: int
-    def __init__(self, after: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+    def __init__(self, owner: _Optional[int] = ..., after: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class Validate(_message.Message):
     __slots__ = ("part",)
@@ -1261,12 +1267,14 @@ class LeaseResult(_message.Message):
     def __init__(self, lease: _Optional[_Union[LeaseInfo, _Mapping]] = ..., keys: _Optional[_Iterable[bytes]] = ..., next_key: _Optional[bytes] = ...) -> None: ...
 
 class LeasesResult(_message.Message):
-    __slots__ = ("leases", "more")
+    __slots__ = ("leases", "more", "owned_keys")
     LEASES_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
+    OWNED_KEYS_FIELD_NUMBER: _ClassVar[int]
     leases: _containers.RepeatedCompositeFieldContainer[LeaseInfo]
     more: bool
-    def __init__(self, leases: _Optional[_Iterable[_Union[LeaseInfo, _Mapping]]] = ..., more: bool = ...) -> None: ...
+    owned_keys: int
+    def __init__(self, leases: _Optional[_Iterable[_Union[LeaseInfo, _Mapping]]] = ..., more: bool = ..., owned_keys: _Optional[int] = ...) -> None: ...
 
 class DecideResult(_message.Message):
     __slots__ = ("outcome", "revision")
