@@ -411,7 +411,8 @@ class Queue:
         async def wait() -> Taken | None:
             try:
                 return await self._wait(contender, begin)
-            except Locked:  # a stalled transaction must not suspend the caller's timeout
+            except (DeadlineExceeded, Locked):
+                # A stalled transaction must not suspend the caller's timeout.
                 begin()
                 raise
 

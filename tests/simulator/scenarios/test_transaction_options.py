@@ -1,0 +1,224 @@
+"""TTLs, leases, jobs and `get_many` in transactions."""
+
+import asyncio
+import itertools
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from kvorum import JSON, InvalidRequest, LeaseLost, LeaseNotFound, OutOfBounds
+from kvorum._core.results import PREPARED
+from kvorum._io.transaction_ids import new_identity
+from kvorum._kv.jobs import AnyQueue
+from kvorum_proto.command_pb2 import CommandBatch, Prepare
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
+from tests.simulator.scenarios.test_fenced_writes import key_for
+
+KEYS = list("abcdefgh")
+PROTOCOLS = pytest.mark.parametrize("protocol", ["2pc", "3pc"])
+WRITES = [
+    lambda t, key: t.put(key, "1", ttl=20),
+    lambda t, key: t.put(key, "2", keep_ttl=True),
+    lambda t, key: t.increment(key, ttl=30),
+    lambda t, key: t.increment(key),
+    lambda t, key: t.put(key, "3"),
+    lambda t, key: t.delete(key),
+]
+
+
+async def contents(kv, prefix):
+    return {item.key[len(prefix) :]: item.value async for item in kv.scan(prefix=prefix)}
+
+
+@PROTOCOLS
+def test_keys_expire_as_requested(protocol):
+    async def program(kv):
+        await kv.put("kept", "0", ttl=10)
+        await kv.put("old", "0")
+        async with kv.lease(ttl=5) as lease:
+            async with kv.transaction(protocol=protocol) as t:
+                for key in KEYS:
+                    t.put(key, "1", lease=lease)
+                t.put("kept", "1", keep_ttl=True)
+                t.put("absent", "1", keep_ttl=True)
+                t.put("timed", "1", ttl=10)
+                t.increment("old", ttl=10)
+                t.increment("new", ttl=10)
+            assert await kv.count() == len(KEYS) + 5
+        assert await kv.count() == 5
+        await asyncio.sleep(11)
+        t = kv.typed(JSON).transaction(protocol=protocol)
+        for key in KEYS:
+            t.put(key, 1, lease=9 if key == "c" else None)
+        with pytest.raises(LeaseNotFound):
+            async with t:
+                pass
+        assert await contents(kv, "") == {b"absent": b"1", b"old": b"1"}
+
+    run_client(program, namespace="team")
+
+
+def test_merged_writes_equal_separate_transactions():
+    cases = list(enumerate(itertools.product([True, False], WRITES, WRITES)))
+
+    async def program(kv):
+        async with kv.transaction() as second, kv.transaction() as first:
+            for number, (exists, earlier, later) in cases:
+                for prefix, t in ("merged", first), ("separate", second):
+                    if exists:
+                        await kv.put(f"{prefix}{number}", "7", ttl=10)
+                    earlier(first, f"{prefix}{number}")
+                    later(t, f"{prefix}{number}")
+        for seconds in 5, 10, 10, 10:
+            await asyncio.sleep(seconds)
+            assert await contents(kv, "merged") == await contents(kv, "separate")
+
+    run_client(program)
+
+
+def test_options_fail_below_level_7():
+    async def program(kv):
+        for write in (*WRITES[:3], lambda t, key: t.enqueue(kv.queue(key), "")):
+            with pytest.raises(InvalidRequest, match="level 7"):
+                async with kv.transaction() as t:
+                    write(t, "a")
+
+    run_client(program, level=6)
+
+
+def test_idle_clients_use_a_raised_level():
+    async def program(process):
+        await asyncio.sleep(5)
+        async with process.client() as kv, process.client() as holder, process.client() as operator:
+            key = await key_for(kv, is_near=False)
+            async with holder.lock("l", ttl=600) as lock:
+                await operator.raise_level(7)
+                await asyncio.sleep(10)
+                await holder.put(key, "1", ttl=5, holding=lock)
+            async with kv.transaction() as t:
+                t.increment(key, ttl=5)
+            assert (await kv.get(key)).value == b"2"
+
+    run_processes(program, partitions=4, config=replace(QUIET_CONFIG, initial_level=6))
+
+
+@PROTOCOLS
+def test_retried_transaction_finishes_and_adds_jobs_once(protocol):
+    async def program(kv):
+        async def split(t):
+            t.finish(job)
+            for name, value in itertools.product(KEYS, (1, 2)):
+                t.enqueue(kv.queue(name), value)
+            t.put("own", 1)
+            items = await t.get_many(["own", *KEYS])
+            assert items["own"].value == 1
+            if items["a"] is None:
+                await kv.put("a", "1")
+                raise KeyError("stale")
+            if items["b"] is None:
+                await kv.put("b", "1")
+
+        await kv.queue("a").put("0")
+        with suppress(ZeroDivisionError):
+            async with kv.queue("a").take() as job:
+                await kv.typed(JSON).run_transaction(split, protocol=protocol)
+                raise ZeroDivisionError
+        assert await kv.get("b") is not None
+        for queue in map(kv.queue, KEYS):
+            last, jobs = await queue.put("3"), []
+            while await queue.size():
+                async with queue.take() as job:
+                    jobs.append((job.id, job.value))
+            assert [value for _, value in jobs] == [b"1", b"2", b"3"]
+            assert jobs[0][0] < jobs[1][0] < jobs[2][0] == last
+
+    run_client(program, namespace="team")
+
+
+def test_exception_after_a_read_adds_no_job():
+    async def program(kv):
+        async def fail(t):
+            t.enqueue(kv.queue("q"), "1")
+            raise KeyError(await t.get("a"))
+
+        with pytest.raises(KeyError):
+            await kv.run_transaction(fail)
+        assert await kv.queue("q").size() == 0
+
+    run_client(program)
+
+
+def test_finished_job_cannot_be_lost_or_held():
+    async def program(kv):
+        await kv.queue("q").put("1")
+        async with kv.queue("q", ttl=2, cancel_on_loss=True).take() as job:
+            async with kv.transaction() as t:
+                t.finish(job)
+            await kv.revoke_lease(job._taken.contender.kept_lease.lease)
+            await asyncio.sleep(5)
+            with pytest.raises(InvalidRequest, match="has finished this job"):
+                await kv.put("a", "1", holding=job)
+
+    run_client(program)
+
+
+def test_block_finishes_its_job_only_if_the_transaction_is_known_to_have_failed():
+    async def program(kv):
+        queue = kv.queue("q")
+        await queue.put("1")
+        with pytest.raises(LeaseLost):
+            async with kv.transaction() as t, queue.take() as job:
+                t.finish(job)
+        async with queue.take(timeout=1) as job:
+            t = kv.transaction()
+            t.finish(job)
+            with pytest.raises(OutOfBounds):
+                async with t:
+                    t.increment("a", maximum=0)
+        assert await queue.size() == 0
+
+    run_client(program)
+
+
+def test_consumer_outwaits_a_producer_that_stalls_in_its_commit():
+    async def program(kv):
+        queue, caller, batch = kv.queue("q"), kv._caller, CommandBatch()
+        await queue.put("1")
+        group = (await caller.table("put", None)).group_of(queue._keys.job)
+        identity = await new_identity(caller, group % 4 + 1, asyncio.get_running_loop().time() + 20)
+        prepare = batch.submissions.add(prepare=Prepare(transaction=identity)).prepare
+        prepare.part.writes.add(put={"key": bytes(queue._keys.job), "sequential": True})
+        await caller.command_on(queue._keys.job, batch, PREPARED, None)
+        with pytest.raises(TimeoutError, match="no job arrived"):
+            async with queue.take(timeout=1):
+                pass
+        async with queue.take() as job:
+            assert job.value == b"1"
+
+    run_client(program)
+
+
+def test_invalid_arguments_are_rejected_by_the_call():
+    async def program(kv):
+        async with kv.transaction() as t:
+            with pytest.raises(InvalidRequest, match="only one of"):
+                t.put("a", "1", ttl=5, keep_ttl=True)
+            with pytest.raises(InvalidRequest, match="positive"):
+                t.increment("a", ttl=0)
+            with pytest.raises(TypeError, match="queue must"):
+                t.enqueue("q", "1")
+            with pytest.raises(TypeError, match="job must"):
+                t.finish(7)
+
+    run_client(program)
+
+
+def test_queue_of_another_client_is_rejected():
+    async def program(process):
+        async with process.client() as kv, process.client() as other:
+            queue: AnyQueue = other.queue("q")
+            with pytest.raises(InvalidRequest, match="belongs to another client"):
+                kv.transaction().enqueue(queue, "1")
+
+    run_processes(program)
