@@ -90,6 +90,13 @@ def slow_decisions(options: Options) -> Options:
     )
 
 
+def remote_fences(options: Options) -> Options:
+    """Like ``working_cluster``, with four partitions at the highest feature level."""
+    working = working_cluster(options)
+    config = replace(working.config, initial_level=0)
+    return replace(working, partitions=4, config=config)
+
+
 def follower_reads(options: Options) -> Options:
     """Send linearizable reads to any replica, at a feature level that lets followers serve them."""
     return replace(options, follower_reads=True, config=replace(options.config, initial_level=0))
@@ -595,6 +602,7 @@ PROFILES = (
     slow_responses,
     slow_commit_points,
     slow_decisions,
+    remote_fences,
     follower_reads,
     isolated_leaders,
     lingering_leaders,

@@ -146,6 +146,8 @@ class Process:
         self.alive = True
         self.paused = False
         self.suspended = False
+        self.kernel_runs = False
+        """Whether frames are still received and acknowledged during this suspension."""
         self.reads = 1.0
         self.budget = 0
         self.completed = 0
@@ -215,7 +217,7 @@ class Process:
     def resume(self) -> None:
         """Resume a paused or suspended process."""
         if self.suspended:
-            self.suspended = False
+            self.suspended = self.kernel_runs = False
             self._awake_at = self._scheduler.now + int(POLL_SECONDS * SECOND) + PASS_MAX
         self.note("resume")
         self.paused = False
@@ -389,13 +391,13 @@ class Process:
         self._streams.pop(stream.number, None)
 
     def _transmit(self, node: int, frame: StreamFrame) -> None:
-        if not self.suspended:
+        if not self.suspended or self.kernel_runs:
             self._network.send(self.endpoint, node, frame)
 
     def receive(self, source: int, frame: ClientBytes) -> None:
         """Handle a stream frame, and reject it if the stream is unknown."""
         assert isinstance(frame, StreamFrame), "a client process must receive only stream frames"
-        if self.suspended:
+        if self.suspended and not self.kernel_runs:
             return
         stream = self._streams.get(frame.stream)
         if stream is None:

@@ -284,6 +284,12 @@ MUTANTS = (
         scenario="lists",
     ),
     Mutant(
+        transactions.apply_after_fence_ended,
+        "design: fenced writes",
+        profiles.remote_fences,
+        scenario="fencing",
+    ),
+    Mutant(
         transactions.skip_primary_validation,
         "design: transactions",
         profiles.slow_decisions,

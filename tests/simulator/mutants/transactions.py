@@ -124,3 +124,8 @@ def start_watch_ignoring_locks(patch: pytest.MonkeyPatch) -> None:
         return await original(self, groups, FIRST_KEY, FIRST_KEY + b"\0", *limits)
 
     patch.setattr(Caller, "revisions", revisions)
+
+
+def apply_after_fence_ended(patch: pytest.MonkeyPatch) -> None:
+    """A fenced write is applied although its lock's partition no longer protects the hold."""
+    patch.setattr(Transactions, "check_pending", lambda self, identity: None)

@@ -10,6 +10,7 @@ from tests.simulator.scenarios.counters import Counters
 from tests.simulator.scenarios.counting import Counting
 from tests.simulator.scenarios.electing import Electing
 from tests.simulator.scenarios.etcd_calls import EtcdCalls, options_for_etcd
+from tests.simulator.scenarios.fencing import Fencing, Pipeline, at_highest_level
 from tests.simulator.scenarios.gathering import Gathering
 from tests.simulator.scenarios.grpc_calls import GrpcCalls
 from tests.simulator.scenarios.listing import Listing
@@ -31,17 +32,20 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "double barrier": Meeting,
     "election": Electing,
     "etcd": EtcdCalls,
+    "fencing": Fencing,
     "grpc": GrpcCalls,
     "lists": Listing,
     "lock": Locking,
     "news": Publishing,
     "party": Gathering,
+    "pipeline": Pipeline,
     "places": Booking,
     "queue": Working,
     "repeated requests": Repeating,
     "shared locks": Sharing,
     "watching": Watching,
 }
+ADAPTERS: dict[str, Profile] = {"etcd": options_for_etcd, "pipeline": at_highest_level}
 UNDER_LOAD = {
     "contention under load": sustained_loads.contention,
     "readers under load": sustained_loads.readers,
@@ -59,5 +63,5 @@ def run_scenario(
         return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
     if name in half_broken.FAULTS:
         return half_broken.report_of(seed, name, profile=profile, print_lines=print_lines)
-    adapt = options_for_etcd if name == "etcd" else general_swarm
+    adapt = ADAPTERS.get(name, general_swarm)
     return report_of(seed, WITH_FAULTS[name], profile=profile, adapt=adapt, print_lines=print_lines)

@@ -298,6 +298,33 @@ class ScenarioRun:
         self._schedule.later(FAULT_DELAY_MEAN, lambda: self._suspend(process))
         return True
 
+    def maybe_freeze_after_prepare(self, process: Process, chance: float) -> None:
+        """With probability `chance`, freeze `process` from the next prepare until it expires."""
+        scheduler = self.setup.scheduler
+        until = scheduler.now + 100 * MILLISECOND
+
+        def poll() -> None:
+            if scheduler.now > until or not process.alive or process.paused:
+                return
+            if any(
+                replica.is_leader and replica.machine.status().transactions
+                for node in self.setup.cluster.members
+                if node.manager is not None
+                for replica in node.manager.replicas.values()
+            ):
+                process.suspend(is_frozen=True)
+                process.kernel_runs = True  # the response must be there when the process resumes
+                scheduler.after(
+                    int((self.load.timeout + 2) * SECOND), lambda: self._resume(process)
+                )
+            else:
+                scheduler.after(MILLISECOND // 5, poll)
+
+        # The other processes must be able to overtake the frozen one.
+        is_first = not any(one.alive and one.suspended for one in self.setup.processes)
+        if is_first and not self._schedule.over and self._schedule.chance(chance):
+            poll()
+
     def _random_process(self) -> Process:
         return self.generator.choice([one for one in self.setup.processes if one.alive])
 
@@ -342,7 +369,7 @@ class ScenarioRun:
 
     def _kill(self, process: Process) -> None:
         """Kill the process and start a replacement without its state."""
-        if process.alive:
+        if process.alive and not process.kernel_runs:
             self.setup.cluster.count("client process killed")
             process.kill()
             self._enter(process.budget).start()

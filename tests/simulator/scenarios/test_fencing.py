@@ -1,0 +1,23 @@
+"""The fencing scenarios pass with fences, and fail without them."""
+
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from tests.simulator.scenarios.fencing import Fencing, Pipeline, at_highest_level
+from tests.simulator.scenarios.run import report_of
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("scenario", [Fencing, Pipeline])
+def test_scenario_fails_only_without_fences(scenario, partitions):
+    def profile(options):
+        return replace(at_highest_level(options), partitions=partitions)
+
+    for seed in range(1, 21):
+        failure = report_of(seed, partial(scenario, is_fenced=False), profile=profile).failure
+        if failure:
+            break
+    assert "was applied" in str(failure)
+    assert not report_of(seed, scenario, profile=profile).failure
