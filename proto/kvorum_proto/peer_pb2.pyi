@@ -537,3 +537,21 @@ class SnapshotWanted(_message.Message):
     TERM_FIELD_NUMBER: _ClassVar[int]
     term: int
     def __init__(self, term: _Optional[int] = ...) -> None: ...
+
+class RelayedCall(_message.Message):
+    __slots__ = ("cluster_id", "method", "origin", "encrypted", "user", "serial", "token")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    ENCRYPTED_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    SERIAL_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: bytes
+    method: str
+    origin: str
+    encrypted: bool
+    user: str
+    serial: str
+    token: str
+    def __init__(self, cluster_id: _Optional[bytes] = ..., method: _Optional[str] = ..., origin: _Optional[str] = ..., encrypted: bool = ..., user: _Optional[str] = ..., serial: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...

@@ -427,18 +427,21 @@ async def dial(
     tls: Tls | None = None,
     server_name: str = "",
     token: str = "",
+    on_connect: Callable[[], None] = lambda: None,
 ) -> Stream:
     """Open a stream to `address` (``host:port``) for an RPC method such as ``KV/Session``.
 
     The caller must close it. With `tls`, the peer's certificate must match `server_name`, which
     defaults to the host and may be ANY_NODE. `token` authenticates the caller. Raise StreamBroken
     on failure, at the latest after CONNECT_SECONDS_MAX plus, with `tls`, TLS_SECONDS_MAX.
+    `on_connect` is called before the TLS handshake.
     """
     transport, stream = await _connect(
         address,
         lambda: Stream(frame_bytes_max=frame_bytes_max, preamble=ANSWER),
         tls,
         server_name,
+        on_connect,
     )
     transport.write(OPENING % f"{method} {token}".rstrip().encode())
     return stream
@@ -452,6 +455,16 @@ async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
     names = names_in(transport.get_extra_info("peercert"))
     transport.abort()
     return names
+
+
+async def accepts_connections(address: str) -> bool:
+    """Return whether `address` accepts a TCP connection."""
+    try:
+        transport, _ = await _connect(address, asyncio.Protocol, None, "")
+    except StreamBroken:
+        return False
+    transport.abort()
+    return True
 
 
 async def speaks_tls(address: str) -> bool:
@@ -470,7 +483,11 @@ async def speaks_tls(address: str) -> bool:
 
 
 async def _connect(
-    address: str, make: Callable[[], AnyProtocol], tls: Tls | None, server_name: str
+    address: str,
+    make: Callable[[], AnyProtocol],
+    tls: Tls | None,
+    server_name: str,
+    on_connect: Callable[[], None] = lambda: None,
 ) -> tuple[asyncio.Transport, AnyProtocol]:
     """Connect to `address` (``host:port``), with TLS if `tls` is given. Raise StreamBroken if the
     connection fails or the server's certificate is rejected.
@@ -486,7 +503,7 @@ async def _connect(
             "ssl_shutdown_timeout": LEAVE_SECONDS_MAX,
         }
     try:
-        transport, protocol = await _reach(host, int(port), make, security)
+        transport, protocol = await _reach(host, int(port), make, security, on_connect)
     except OSError as error:
         clause = _clause(error)
         raise (TlsNotSupported if clause == TLS_NOT_SUPPORTED else StreamBroken)(clause) from None
@@ -500,7 +517,11 @@ async def _connect(
 
 
 async def _reach(
-    host: str, port: int, make: Callable[[], AnyProtocol], security: dict[str, Any]
+    host: str,
+    port: int,
+    make: Callable[[], AnyProtocol],
+    security: dict[str, Any],
+    on_connect: Callable[[], None] = lambda: None,
 ) -> tuple[asyncio.Transport, AnyProtocol]:
     """Connect to the first address of `host` that responds. Raise OSError if none does."""
     loop = asyncio.get_running_loop()
@@ -513,6 +534,7 @@ async def _reach(
             return await loop.create_connection(make, host, port)
         delay = NEXT_ADDRESS_SECONDS if len(found) > 1 else None
         connection = await start_connection(found, happy_eyeballs_delay=delay)
+    on_connect()
     # The long timeout is for a busy node. The kernel detects a dead machine earlier.
     _keep_alive(connection, UNACKNOWLEDGED_MS_MAX)
     async with stepped_timeout(TLS_SECONDS_MAX):

@@ -1,0 +1,24 @@
+"""The names and the handshake of relayed calls.
+
+::
+
+    client --- Cluster/Relay, RelayRequest ---> node --- Peer/Relay, RelayedCall ---> member
+
+The member accepts with an empty frame. Both streams then carry the frames of the call itself.
+"""
+
+from kvorum_proto.levels import RELAY_LEVEL
+
+RELAY, PEER_RELAY = "Cluster/Relay", "Peer/Relay"
+ACCEPTED = b""
+STREAM_METHODS = ("KV/Session", "KV/Watch")
+RELAYED_METHODS = (
+    *STREAM_METHODS,
+    "Cluster/Status",
+    "Cluster/TransferLeadership",
+    "Cluster/CompareStates",
+    "Cluster/Reclaim",
+    "Cluster/Backup",
+)
+"""Logins are not relayed, because their checks depend on the caller's own connection."""
+LEVEL_TOO_LOW = f"nodes relay to other members only from feature level {RELAY_LEVEL} on"
