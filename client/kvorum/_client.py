@@ -24,6 +24,7 @@ from kvorum._io.connector import Security, tls_of
 from kvorum._io.environment import Environment
 from kvorum._io.login import login_of
 from kvorum._io.namespaced_caller import NamespacedCaller
+from kvorum._io.relays import Relays
 from kvorum._io.tracing import SpanTarget, traced
 from kvorum._kv.browsing import BrowsingMethods
 from kvorum._kv.key_value import KeyValue
@@ -152,6 +153,7 @@ class AsyncClient(
         if isinstance(cluster_id, str):
             cluster_id = _parse_cluster_id(cluster_id)
         parsed = endpoints_of(endpoints, self._variables)
+        relays = Relays()
         caller = self._caller_type(namespace)(
             parsed,
             timeout=timeout,
@@ -162,8 +164,10 @@ class AsyncClient(
                 transport,
                 tls_of(tls, self._variables),
                 login_of(user, password, token, self._variables, password_file),
+                relays,
             ),
         )
+        relays.dispatcher = caller.dispatcher
         caller.follower_reads = follower_reads
         if tracing:
             caller.span_target = SpanTarget.of(parsed, caller.name_prefix)

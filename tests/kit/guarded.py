@@ -9,7 +9,7 @@ from kvorum_proto.levels import USERS_LEVEL
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.types import CATALOG_GROUP
 from tests.kit.certificates import Authority
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, Location
 
 PASSWORD = "correct horse"
 CAPABILITIES = ("members", "backup", "users", "status")
@@ -23,9 +23,16 @@ class GuardedCluster(Cluster):
     log in with a certificate.
     """
 
-    def __init__(self, directory: Path, count: int = 3, *, options: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        count: int = 3,
+        *,
+        options: Sequence[str] = (),
+        locations: Sequence[Location] = (),
+    ) -> None:
         self.authority = Authority(directory / "certificates")
-        super().__init__(directory, count, options=options)
+        super().__init__(directory, count, options=options, locations=locations)
         self.ca = self.authority.ca
         self.tls = Tls(TlsFiles(self.ca))
         self.client_tls = self._certificate("root")

@@ -29,7 +29,7 @@ from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from kvorum._cluster.status import cluster_status, has_leaders, leader_of
+from kvorum._cluster.status import cluster_status, endpoint_of, has_leaders, leader_of
 from kvorum._core.results import RANGE
 from kvorum._errors import (
     InvalidRequest,
@@ -262,7 +262,7 @@ class _Backup:
         held = {replica.group for node in preferred for replica in node.groups}
         endpoints = {}
         for group in groups:
-            endpoint = preferred[0].endpoint if group in held else leader_of(group, status)
+            endpoint = endpoint_of(preferred[0]) if group in held else leader_of(group, status)
             if endpoint is not None:
                 endpoints[group] = endpoint
         return endpoints

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Mapping
 
+from kvorum._cluster.status import endpoint_of
 from kvorum._errors import Unavailable
 from kvorum._io.channel import Dial, failure_of, responses
 from kvorum._types import ClusterStatus, NodeStatus, ReclaimedSpace
@@ -59,7 +60,7 @@ def _unreachable(status: ClusterStatus) -> list[ReclaimedSpace]:
 
 async def _reclaim(dial: Dial, node: NodeStatus, request: bytes, timeout: float) -> ReclaimedSpace:
     progress = ReclaimProgress(bytes_before=node.disk_bytes, bytes_now=node.disk_bytes)
-    stream = responses(dial, node.endpoint, "Cluster/Reclaim", request)
+    stream = responses(dial, endpoint_of(node), "Cluster/Reclaim", request)
     try:
         async with contextlib.aclosing(stream):
             while not progress.done:

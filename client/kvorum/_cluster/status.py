@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from kvorum._errors import PermissionDenied, Unauthenticated, Unavailable
-from kvorum._io.channel import Dial, failure_of, request
+from kvorum._io.channel import Dial, PinnedEndpoint, failure_of, request
 from kvorum._types import (
     Activity,
     ClusterStatus,
@@ -21,6 +21,7 @@ from kvorum._types import (
     StateComparison,
 )
 from kvorum_proto import cluster_pb2 as wire
+from kvorum_proto.levels import RELAY_LEVEL
 from kvorum_proto.wire.stream import StreamBroken
 
 COMPARE_POLL_SECONDS = 0.1
@@ -167,6 +168,16 @@ async def node_status(
     except StreamBroken as broken:
         raise failure_of(broken, f"the node at {endpoint} gave no status: {broken}") from None
     return _node(endpoint, wire.StatusResponse.FromString(response))
+
+
+def endpoint_of(node: NodeStatus) -> str:
+    """Return the endpoint for further calls to `node`."""
+    own = next((one.address for one in node.members if one.identity == node.identity), "")
+    if own in ("", node.endpoint) or len(node.members) == 1 or node.level < RELAY_LEVEL:
+        return node.endpoint
+    pinned = PinnedEndpoint(node.endpoint)
+    pinned.member = own
+    return pinned
 
 
 def foreign_reason(node: NodeStatus, cluster_id: bytes) -> str | None:
@@ -354,7 +365,7 @@ def _leaders(status: ClusterStatus) -> dict[int, tuple[str, str, GroupStatus]]:
     ]
     # If two nodes claim to lead, the one with the higher term wins.
     leaders.sort(key=lambda leader: leader[0].term)
-    return {replica.group: (node.endpoint, node.name, replica) for replica, node in leaders}
+    return {replica.group: (endpoint_of(node), node.name, replica) for replica, node in leaders}
 
 
 async def transfer_leadership(

@@ -20,8 +20,14 @@ from kvorum._core.resolution import Resolution
 from kvorum._core.route import REDIRECTS_MAX, Route
 from kvorum_proto.command_pb2 import WRONG_GROUP, Error
 from kvorum_proto.kv_pb2 import ServerHello
+from kvorum_proto.levels import RELAY_LEVEL
 from kvorum_proto.net.endpoints import Answer, DnsName, Endpoint
+from kvorum_proto.wire.relay import LEVEL_TOO_LOW
 
+REPLACED = (
+    "the cluster was restored or recreated after this client connected, so its revisions, leases "
+    "and locks may be invalid: restart the application or create a new client"
+)
 SEARCH_SECONDS = 0.010
 """The delay between steps of a leader search. Jitter adds up to the same amount."""
 FAST_STEPS = 200
@@ -66,7 +72,7 @@ class Directory:
         self.names = Resolution([one for one in endpoints if isinstance(one, DnsName)], jitter)
         self._priorities: dict[str, int] = {}
         """The DNS priority of each resolved address."""
-        self._members: set[str] = set()
+        self.members: set[str] = set()
         self._may_forget = False
         """Whether `forget` needs to check for obsolete node addresses. Set when the client receives
         a new member list or DNS result.
@@ -91,9 +97,9 @@ class Directory:
         if table.catalog_index > self._catalog_index:
             self._catalog_index = table.catalog_index
             self._holders = {part.group: tuple(part.replicas) for part in table.partitions}
-            self._members, self._may_forget = set(), True
+            self.members, self._may_forget = set(), True
         if table.catalog_index == self._catalog_index:
-            self._members.update(hello.addresses)
+            self.members.update(hello.addresses)
             for address in hello.addresses:
                 self.link(address)
         named = {part.group: part.leader for part in table.partitions if part.leader}
@@ -135,7 +141,7 @@ class Directory:
         """
         if not self._may_forget:
             return []
-        named = self._given | self._members | self._priorities.keys()
+        named = self._given | self.members | self._priorities.keys()
         unnamed = [link for address, link in self._links.items() if address not in named]
         idle = [one for one in unnamed if not one.in_flight and one.state is not LinkState.OPENING]
         for link in idle:
@@ -194,6 +200,10 @@ class Directory:
     def addresses(self) -> tuple[str, ...]:
         return tuple(self._links)
 
+    def endpoints(self) -> list[str]:
+        """Return the addresses that were configured or resolved through DNS."""
+        return [one for one in self._links if one in self._given or one in self._priorities]
+
     def link(self, address: str) -> Link:
         """Return the connection object for the node at `address`, creating it if necessary."""
         link = self._links.get(address)
@@ -222,7 +232,18 @@ class Directory:
         for link in self._links.values():
             by_condition.setdefault(link.condition(), []).append(link.address)
         clauses = [f"{', '.join(addresses)} {what}" for what, addresses in by_condition.items()]
-        return "; ".join([*clauses, *self.names.describe()])
+        return "; ".join([*clauses, *self.names.describe(), *self._diagnose()])
+
+    def _diagnose(self) -> list[str]:
+        """Return the probable reason why no member is connected, if there is one."""
+        links = self._links.values()
+        members = [link for link in links if link.address in self.members]
+        if not members or any(link.state is LinkState.READY for link in members):
+            return []
+        if not self.is_reachable:
+            return [REPLACED] if any(link.state is LinkState.FOREIGN for link in links) else []
+        needs_relay = len(members) > 1 and 0 < self.level < RELAY_LEVEL
+        return [LEVEL_TOO_LOW] if needs_relay else []
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:
         """Choose the next node to try for the requests in the queue `route`, and return its

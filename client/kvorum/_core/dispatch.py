@@ -228,7 +228,12 @@ class Dispatcher:
             self._log.warning("ignoring %s: %s", link.address, link.reason)
             self._drop_target(link, now)
             if self.directory.all_foreign():
-                self._wrong_cluster = f"check the endpoints: {self.describe()}"
+                self._wrong_cluster = self.describe()
+                if self.table is None:  # the application supplied the id
+                    self._wrong_cluster += (
+                        "; check the endpoints, or update cluster_id if the cluster was restored "
+                        "or recreated"
+                    )
                 for call in list(self.pending.calls):
                     self.pending.fail(call, WrongCluster(self._wrong_cluster))
             return link.reason

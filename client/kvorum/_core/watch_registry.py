@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 
 from kvorum._core.call import Promise, too_large
+from kvorum._core.directory import REPLACED
 from kvorum._core.dispatch import Dispatcher, ProtocolViolation
 from kvorum._core.link import Link, LinkState, shortest_overload_delay
 from kvorum._core.subscriptions import Feed, NodeFeeds, Reader
@@ -277,7 +278,7 @@ class WatchRegistry:
                 f"belongs to cluster {hello.cluster_id.hex()}, not {expected_cluster_id.hex()}"
             )
             if all(one.link.state is LinkState.FOREIGN for one in self._streams.values()):
-                self.abandon(WrongCluster(f"check the endpoints: {link.describe()}"))
+                self.abandon(WrongCluster(f"{link.describe()}; {REPLACED}"))
             return link.reason
         self._dispatcher.directory.learn(hello)
         if another := self._dispatcher.directory.identity_mismatch(link, hello):

@@ -16,7 +16,9 @@ from kvorum._errors import (
     Unauthenticated,
     Unavailable,
 )
+from kvorum_proto.cluster_pb2 import RelayRequest
 from kvorum_proto.net.endpoints import Answer, DnsName
+from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.net.tls import (
     EXPIRED,
     NOT_VALID_YET,
@@ -25,6 +27,7 @@ from kvorum_proto.net.tls import (
     UNKNOWN_CA,
     WRONG_HOST,
 )
+from kvorum_proto.wire.relay import ACCEPTED, RELAY
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX, StreamBroken, dial
 
 REMEDIES = {
@@ -37,6 +40,8 @@ REMEDIES = {
 }
 """Remedies for connection errors that retrying cannot fix."""
 
+RELAY_SECONDS_MAX = 5.0
+"""How long a node may take to connect a client to another member."""
 
 UNAUTHENTICATED = "UNAUTHENTICATED"
 """The status with which a node closes the stream of an unauthenticated client."""
@@ -183,6 +188,26 @@ def explain(broken: StreamBroken) -> str:
     return f"{reason}: {remedy}" if remedy else reason
 
 
+class PinnedEndpoint(str):
+    """An endpoint whose calls must reach the address `member`, even if it is a load balancer."""
+
+    member: str
+
+
+async def open_relay(dial: Dial, endpoint: str, member: str, method: str) -> Dialled:
+    """Open a stream to the address `member` through `endpoint`. Raise `StreamBroken`."""
+    stream = await dial(endpoint, RELAY)
+    async with contextlib.AsyncExitStack() as on_failure:
+        on_failure.push_async_callback(stream.close)
+        with contextlib.suppress(TimeoutError):
+            async with stepped_timeout(RELAY_SECONDS_MAX):
+                await stream.write(RelayRequest(address=member, method=method).SerializeToString())
+                if await stream.read() == ACCEPTED:
+                    on_failure.pop_all()
+                    return stream
+    raise StreamBroken("the relay did not answer in time")
+
+
 async def request(dial: Dial, address: str, method: str, message: bytes, timeout: float) -> bytes:
     """Make a unary call, such as `Cluster/Status`, and return the encoded response. Raise
     `StreamBroken` if the call fails or gets no response within `timeout` seconds.
@@ -211,7 +236,10 @@ async def responses(
         )
     stream: Dialled | None = None
     try:
-        stream = await dial(address, method)
+        if isinstance(address, PinnedEndpoint):
+            stream = await open_relay(dial, address, address.member, method)
+        else:
+            stream = await dial(address, method)
         await stream.write(message)
         while (response := await stream.read()) is not None:
             yield response

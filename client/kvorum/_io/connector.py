@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 from kvorum._errors import InvalidRequest
 from kvorum._io.channel import Dialled, LookUp, Transport
 from kvorum._io.login import LoggedIn, Login
+from kvorum._io.relays import Relays
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import (
     WRONG_HOST,
@@ -56,15 +57,25 @@ class Connector:
     """
 
     def __init__(
-        self, transport: Transport = "frames", tls: Tls | None = None, login: Login | None = None
+        self,
+        transport: Transport = "frames",
+        tls: Tls | None = None,
+        login: Login | None = None,
+        relays: Relays | None = None,
     ) -> None:
         self._transport = transport
         self._tls = tls
         self._login = login
+        self._relays = relays
         self._names: dict[str, tuple[str, ...]] = {}
         """By address: other host names that the node's certificate may match."""
 
     async def __call__(self, address: str, method: str) -> Dialled:
+        if self._relays is None:
+            return await self._open_as_user(address, method)
+        return await self._relays.open(self._open_as_user, address, method)
+
+    async def _open_as_user(self, address: str, method: str) -> Dialled:
         if self._login is None:
             return await self._open(address, method)
         token = await self._login.token(address, self._open)
@@ -88,6 +99,8 @@ class Connector:
         options: dict[str, Any] = {"tls": self._tls, "server_name": server_name, "token": token}
         try:
             if self._transport == "frames":
+                if self._relays is not None:
+                    options["on_connect"] = partial(self._relays.reached, address)
                 return await dial(address, method, **options)
             from kvorum_proto.wire import grpc_stream  # optional dependency
 

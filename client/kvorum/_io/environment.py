@@ -19,6 +19,7 @@ from kvorum._core.log import Log
 from kvorum._io.channel import Connect, Dial, LookUp, Stream, Transport
 from kvorum._io.connector import Connector
 from kvorum._io.login import Login
+from kvorum._io.relays import Relays
 from kvorum_proto.clock import boot_time
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import Tls
@@ -65,15 +66,15 @@ class Environment:
     """The credentials that `connect` and `dial` use."""
 
     def over(
-        self, transport: Transport, tls: Tls | None, login: Login | None = None
+        self, transport: Transport, tls: Tls | None, login: Login | None, relays: Relays
     ) -> "Environment":
         """Return a copy of this `Environment` that connects to nodes with the given transport
         protocol, TLS settings and credentials. `tls=None` means plaintext, and `login=None` means
         no login.
         """
-        if transport == "frames" and tls is None and login is None:
+        if self.connect is not Stream and transport == "frames" and tls is None and login is None:
             return self
-        connector = Connector(transport, tls, login)
+        connector = Connector(transport, tls, login, relays)
         return dataclasses.replace(
             self,
             connect=partial(Stream, dial=connector),

@@ -31,6 +31,7 @@ from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.clients.logins import Logins
 from kvorum_server.clients.reclaim_service import ReclaimService
+from kvorum_server.clients.relay_service import RelayService
 from kvorum_server.compilation import compilation_warning
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.discovery.members import view_of
@@ -250,7 +251,7 @@ class Node:
         http = self._make_http(guard, logins)
         self._server = server = Server(
             self.config,
-            self._make_handlers(logins),
+            self._make_handlers(guard, logins),
             {**self.gateway.methods, **self.etcd.grpc_methods},
             http=http,
             guard=guard,
@@ -290,7 +291,7 @@ class Node:
         )
         resources.callback(self._reclaims.close)
 
-    def _make_handlers(self, logins: Logins) -> dict[str, Handler]:
+    def _make_handlers(self, guard: CallGuard, logins: Logins) -> dict[str, Handler]:
         core, manager = self.core, self.core.manager
         cluster = ClusterCalls(
             directory=manager.directory,
@@ -310,7 +311,15 @@ class Node:
         )
         clients = ClientCalls(core.sessions, core.watches, self._fail, self._rejections)
         handlers = shared_handlers(clients, cluster, self._peers, backups, logins)
-        return {**handlers, "Cluster/Reclaim": download(self._reclaims.serve)}
+        return RelayService(
+            {**handlers, "Cluster/Reclaim": download(self._reclaims.serve)},
+            clients=core.clients,
+            directory=manager.directory,
+            guard=guard,
+            tls_policy=self._make_tls_policy(guard),
+            dialler=self._dialler,
+            rejections=self._rejections,
+        ).handlers
 
     def _make_tls_policy(self, guard: CallGuard) -> TlsPolicy:
         return dataclasses.replace(
@@ -380,7 +389,7 @@ class Node:
             for record in records:
                 caller = self.core.clients.caller_of(record.connection)
                 certified_user = "" if caller is None else caller.names.user
-                address, via = "" if caller is None else caller.address, ""
+                address, via = ("", "") if caller is None else (caller.address, caller.via)
                 # Without TLS any client can claim to be a node, so `via` records the real sender.
                 if (
                     record.origin
@@ -388,7 +397,7 @@ class Node:
                     and (caller.names.node or self._tls is None)
                 ):
                     user, origin = parse_origin(record.origin)
-                    address, via = shorten(origin), address
+                    address, via = shorten(origin), via or address
                     certified_user = user if caller.names.node else ""
                 self._audit.write(
                     user=self.core.manager.access.name_of(record.user) or certified_user,

@@ -14,6 +14,7 @@ from typing import TypeAlias
 from kvorum_proto import auth_pb2, cluster_pb2, kv_pb2, store_pb2
 from kvorum_proto.net.certificate_names import parse_san_patterns
 from kvorum_proto.net.tls import Tls
+from kvorum_proto.wire.relay import PEER_RELAY, RELAY
 from kvorum_server.clients import health_service, reflection_service
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.clients.client_calls import ClientCalls
@@ -44,7 +45,7 @@ SERVICES = tuple(
     for file in (store_pb2, kv_pb2, cluster_pb2, auth_pb2)
     for service in file.DESCRIPTOR.services_by_name.values()
 )
-BIDIRECTIONAL = ("KV/Session", "KV/Watch", EXCHANGE)
+BIDIRECTIONAL = ("KV/Session", "KV/Watch", EXCHANGE, RELAY, PEER_RELAY)
 
 UNARY_CALLS_PER_CONNECTION = 4096
 """A connection may have this many calls besides its watches. Clients queue any further calls."""

@@ -44,6 +44,7 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "KV/Execute": ANY_USER,
     "KV/Watch": ANY_USER,
     "Store/*": ANY_USER,
+    "Cluster/Relay": ANY_USER,
     "Cluster/Status": "status",
     "Cluster/TransferLeadership": "members",
     "Cluster/CompareStates": "members",
@@ -52,6 +53,7 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "Auth/Login": NoLogin.PUBLIC,
     "Auth/WhoAmI": NoLogin.PUBLIC,
     "Peer/Exchange": NoLogin.NODE_CERTIFICATE,
+    "Peer/Relay": NoLogin.NODE_CERTIFICATE,
     "etcdserverpb.KV/*": ANY_USER,
     "etcdserverpb.Watch/*": ANY_USER,
     "etcdserverpb.Lease/*": ANY_USER,
@@ -107,7 +109,15 @@ class AuditWriter(Protocol):
     """
 
     def __call__(
-        self, *, user: str, address: str, act: str, about: object, outcome: str, reason: str = ""
+        self,
+        *,
+        user: str,
+        address: str,
+        act: str,
+        about: object,
+        outcome: str,
+        reason: str = "",
+        via: str = "",
     ) -> None: ...
 
 
@@ -205,6 +215,7 @@ class CallGuard:
         self._write_audit(
             user=caller.names.user,
             address=caller.address,
+            via=caller.via,
             act=shorten(method),
             about={},
             outcome="refused",
@@ -246,6 +257,7 @@ class CallGuard:
             self._write_audit(
                 user=caller.names.user if identity is None else identity.name,
                 address=caller.address,
+                via=caller.via,
                 act=method,
                 about={},
                 outcome="done" if error is None else "refused",

@@ -7,6 +7,7 @@ from functools import partial
 from typing import NoReturn, TypeAlias
 
 from kvorum_proto.command_pb2 import Error
+from kvorum_proto.wire.relay import PEER_RELAY, RELAY
 from kvorum_proto.wire.stream import (
     END,
     HEAD,
@@ -26,7 +27,8 @@ from kvorum_server.transport.tls_policy import PEER_SERVICE
 
 Handler: TypeAlias = Callable[[ServicerContext], Awaitable[None]]
 
-BACKUP_METHOD = "Cluster/Backup"
+BACKUP_METHODS = ("Cluster/Backup", RELAY, PEER_RELAY)
+"""The methods that may carry a backup."""
 UNREAD_SECONDS_MAX = 3600.0
 """How long a backup may stay unread. A client reads one partition after another, so this must also
 cover the time to copy all other partitions.
@@ -147,7 +149,7 @@ class FrameServer:
                 if is_known and (error := self._authorize(opening.method, call.caller)):
                     await call.abort(status_of(error), error.message)
                 await self._handle(stream, call, opening.method)
-                if opening.method == BACKUP_METHOD:
+                if opening.method in BACKUP_METHODS:
                     # Closing would discard the chunks that a paused client has yet to receive.
                     stream.end()
                     await asyncio.wait((stream.lost,), timeout=UNREAD_SECONDS_MAX)
@@ -175,7 +177,7 @@ class FrameServer:
 
 
 def _unacknowledged_ms_max(method: str) -> int:
-    if method == BACKUP_METHOD:
+    if method in BACKUP_METHODS:
         return 0  # the system's default, which keeps a paused reader while its host responds
     return UNACKNOWLEDGED_MS_MAX if method.startswith(PEER_SERVICE) else SLOW_READER_MS_MAX
 

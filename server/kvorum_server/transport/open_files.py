@@ -73,6 +73,11 @@ class FileBudget:
         dns = min(share, config.dns_connections_max) if config.dns_listen else 0
         return cls(limit, available - probes - dns, probes, dns)
 
+    @property
+    def relays(self) -> int:
+        """The maximum number of relayed connections to and from other nodes."""
+        return self.limit // 16
+
     def warning(self, clients: int) -> str:
         """Return a warning if the limit on open files is too low for `clients` client connections.
         Otherwise return an empty string.

@@ -24,6 +24,8 @@ class RemoteCaller:
     token: str = ""
     requires_leader: bool = False
     """Whether the call has etcd's metadata ``hasleader``."""
+    via: str = ""
+    """The address of the node that relays the call. ``address`` is then only for the audit log."""
 
     @property
     def host(self) -> str:

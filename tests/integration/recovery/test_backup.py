@@ -249,7 +249,7 @@ async def test_restored_single_node_cluster_starts_with_up(
         async with AsyncClient(f"127.0.0.1:{port}", timeout=30.0) as kv:
             await check_restored(kv, items)
         async with AsyncClient(f"127.0.0.1:{port}", cluster_id=old_cluster_id, timeout=5.0) as kv:
-            with pytest.raises(WrongCluster):
+            with pytest.raises(WrongCluster, match="restored or recreated"):
                 await kv.get("after")
         assert run([*restoring]) == 5
         assert "is not empty; choose another --data" in capsys.readouterr().err

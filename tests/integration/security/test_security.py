@@ -23,7 +23,7 @@ from kvorum_proto.cluster_pb2 import (
     TransferRequest,
 )
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, WatchFrame
-from kvorum_proto.peer_pb2 import PeerFrame, PeerHello
+from kvorum_proto.peer_pb2 import PeerFrame, PeerHello, RelayedCall
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.clients import health_service, reflection_service
@@ -45,6 +45,7 @@ REQUESTS = {
     "Cluster/Backup": BackupRequest(group=1),
     "Auth/Login": LoginRequest(user="nothing", password=PASSWORD),
     "Auth/WhoAmI": WhoAmIRequest(),
+    "Peer/Relay": RelayedCall(method="KV/Session", user="root"),
     "Peer/Exchange": PeerFrame(hello=PeerHello(name="n2")),
 }
 """A sample request for each method. Wildcard rows for whole services are tested separately."""
@@ -147,6 +148,7 @@ def test_every_row_of_the_access_table_is_covered() -> None:
         *PATHS,
         *REST_PATHS,
         *etcd_rows,
+        "Cluster/Relay",  # in test_relay.py
         "/login",
         "/logout",
     }

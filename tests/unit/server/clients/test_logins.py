@@ -38,7 +38,15 @@ class Node:
         )
 
     def write_audit(
-        self, *, user: str, address: str, act: str, about: object, outcome: str, reason: str = ""
+        self,
+        *,
+        user: str,
+        address: str,
+        act: str,
+        about: object,
+        outcome: str,
+        reason: str = "",
+        via: str = "",
     ) -> None:
         assert address
         self.audit_records.append((user, act, outcome))

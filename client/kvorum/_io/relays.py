@@ -1,0 +1,200 @@
+"""Reach the members through an endpoint, such as a tunnel, if their own addresses are unreachable.
+
+A relay costs two TLS handshakes and cannot help with a dead member. It is therefore used only if
+the member accepts no TCP connection, and at most one other member does.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Coroutine
+from typing import Any
+
+from google.protobuf.message import DecodeError
+
+from kvorum._core.dispatch import Dispatcher
+from kvorum._io.channel import UNAUTHENTICATED, Dial, Dialled, open_relay, request
+from kvorum._io.pump import WIRE_VERSION
+from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
+from kvorum_proto.levels import RELAY_LEVEL
+from kvorum_proto.net.timeouts import stepped_timeout
+from kvorum_proto.wire.relay import RELAYED_METHODS, STREAM_METHODS
+from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, accepts_connections
+
+HEAD_START_SECONDS = 0.15
+"""How long the direct connection, and then the probes of other members, may delay a relay."""
+ATTEMPTS = 3
+"""A load balancer may choose a dead node for some connections."""
+RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.25, 30.0
+"""The bounds of the delay after a failed relay, and between checks for a direct route."""
+RELAYING_RETRY_SECONDS_MAX = 1.0
+"""The longest delay after a failed relay for a client that depends on relays."""
+LOST_ROUTE_SECONDS = 10.0
+"""How long an address must fail before it no longer counts as reachable. Failovers are shorter."""
+
+
+class Relays:
+    """Chooses between a direct and a relayed connection."""
+
+    dispatcher: Dispatcher
+    """Set by the client before its first connection."""
+
+    def __init__(self) -> None:
+        self._reachable: dict[str, float | None] = {}
+        """The addresses that accepted a connection, and since when each has been failing."""
+        self._retries: dict[str, tuple[float, float]] = {}
+        """By address: when its relay last failed, and the delay before the next one."""
+        self._is_relaying = False
+
+    def reached(self, address: str) -> None:
+        """Record that `address` accepted a TCP connection."""
+        self._reachable[address] = None
+
+    async def open(self, dial: Dial, address: str, method: str) -> Dialled:
+        """Open a stream to `address`. `dial` connects directly. Raise `StreamBroken`."""
+        if method not in RELAYED_METHODS or not self._may_need_relay(address):
+            return await self._open_direct(dial, address, method)
+        direct = asyncio.ensure_future(self._open_direct(dial, address, method))
+        failed_at, delay = self._retries.get(address, (0.0, 0.0))
+        wait = max(0.0, failed_at + delay - _now()) if method in STREAM_METHODS else 0.0
+        relayed = asyncio.ensure_future(self._open_relayed(dial, address, method, direct, wait))
+        try:
+            await asyncio.wait((direct, relayed), return_when=asyncio.FIRST_COMPLETED)
+            chosen = _stream_of(direct) or await relayed or await direct
+            await _discard(direct, chosen)
+            await _discard(relayed, chosen)
+        except (StreamBroken, asyncio.CancelledError):
+            await asyncio.gather(_discard(direct, None), _discard(relayed, None))
+            raise
+        return chosen
+
+    def _is_member(self, address: str) -> bool:
+        # A status request finds members that the directory does not know.
+        directory = self.dispatcher.directory
+        return address in directory.members or address not in directory.endpoints()
+
+    def _reachable_members(self) -> int:
+        return sum(map(self._is_member, self._reachable))
+
+    def _may_need_relay(self, address: str) -> bool:
+        is_unreached = address not in self._reachable and self._is_member(address)
+        return is_unreached and self._reachable_members() < 2
+
+    async def _open_direct(self, dial: Dial, address: str, method: str) -> Dialled:
+        try:
+            stream = await dial(address, method)
+        except StreamBroken:
+            if address in self._reachable:
+                since = self._reachable[address] = self._reachable[address] or _now()
+                has_tunnel = not all(map(self._is_member, self.dispatcher.directory.endpoints()))
+                if has_tunnel and _now() - since > LOST_ROUTE_SECONDS:
+                    # Other members may have become unreachable too. Probes will find the rest.
+                    self._reachable.clear()
+            raise
+        self.reached(address)
+        return stream
+
+    async def _open_relayed(
+        self, dial: Dial, address: str, method: str, direct: "asyncio.Task[Dialled]", wait: float
+    ) -> Dialled | None:
+        """Return a relayed stream after `wait` seconds, or None to rely on `direct`."""
+        if wait and (await asyncio.wait((direct,), timeout=wait))[0]:
+            return None
+        if not self._is_relaying:
+            await asyncio.wait((direct,), timeout=HEAD_START_SECONDS)
+            await self._probe_members(address)
+        if not self._may_need_relay(address):
+            return None
+        try:
+            stream = await self._try_endpoints(dial, address, method)
+        except StreamBroken as broken:
+            if broken.status in (UNAUTHENTICATED, "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"):
+                raise
+            longest = RELAYING_RETRY_SECONDS_MAX if self._is_relaying else RETRY_SECONDS_MAX
+            _, delay = self._retries.get(address, (0.0, 0.0))
+            self._retries[address] = _now(), min(max(2 * delay, RETRY_SECONDS_MIN), longest)
+            if self._is_relaying and broken.status:  # the direct connection would only time out
+                raise
+            return None
+        self._is_relaying = True
+        self._retries.pop(address, None)
+        # Without sessions, closing the stream would fail the writes in flight.
+        if method == "KV/Watch" or (method == "KV/Session" and self.dispatcher.has_sessions):
+            return _Temporary(stream, self._close_when_reachable(dial, address, stream))
+        return stream
+
+    async def _probe_members(self, address: str) -> None:
+        """Find out whether only `address` is unreachable, without any TLS handshake."""
+
+        async def probe(member: str) -> None:
+            if self._may_need_relay(address) and await accepts_connections(member):
+                self.reached(member)
+
+        unknown = {address, *self.dispatcher.directory.members} - self._reachable.keys()
+        with contextlib.suppress(TimeoutError):
+            async with stepped_timeout(HEAD_START_SECONDS):
+                await asyncio.gather(*map(probe, unknown))
+
+    async def _try_endpoints(self, dial: Dial, address: str, method: str) -> Dialled:
+        directory = self.dispatcher.directory
+        failure = StreamBroken("no endpoint can relay to it")
+        endpoints = [one for one in directory.endpoints() if one != address]
+        # Endpoints that work come first, then those that have failed, then those never reached.
+        endpoints.sort(key=lambda one: self._reachable.get(one, _now()) or 0.0)
+        for endpoint in [] if 0 < directory.level < RELAY_LEVEL else endpoints * ATTEMPTS:
+            try:
+                return await open_relay(dial, endpoint, address, method)
+            except StreamBroken as broken:
+                if broken.status:
+                    raise
+                failure = StreamBroken(f"cannot be reached through {endpoint}: {broken}")
+                if endpoint in self._reachable:
+                    self._reachable[endpoint] = _now()
+        raise failure
+
+    async def _close_when_reachable(self, dial: Dial, address: str, stream: Dialled) -> None:
+        """Close `stream` once the member responds directly, so that its owner reconnects."""
+        hello = ClientFrame(hello=ClientHello(wire_version=WIRE_VERSION)).SerializeToString()
+        delay = RETRY_SECONDS_MIN
+        while True:
+            delay = min(2 * delay, RETRY_SECONDS_MAX)
+            await asyncio.sleep(delay)
+            if not await accepts_connections(address):
+                continue
+            with contextlib.suppress(StreamBroken, DecodeError):
+                response = await request(dial, address, "KV/Session", hello, TLS_SECONDS_MAX)
+                if ServerFrame.FromString(response).hello.cluster_id == self.dispatcher.cluster_id:
+                    break
+            self._reachable.pop(address, None)  # another server has this address here
+        self.reached(address)
+        self._is_relaying = False
+        await stream.close()
+
+
+class _Temporary:
+    """A relayed stream, with a `monitor` that runs until the stream is closed."""
+
+    def __init__(self, stream: Dialled, monitor: Coroutine[None, None, None]) -> None:
+        self.wrapped = getattr(stream, "wrapped", stream)
+        self.read, self.write, self._close = stream.read, stream.write, stream.close
+        self._monitor = asyncio.ensure_future(monitor)
+
+    async def close(self) -> None:
+        self._monitor.cancel()
+        await self._close()
+        await asyncio.wait((self._monitor,))
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def _stream_of(task: "asyncio.Task[Any]") -> Dialled | None:
+    return task.result() if task.done() and not task.cancelled() and not task.exception() else None
+
+
+async def _discard(task: "asyncio.Task[Any]", chosen: Dialled | None) -> None:
+    """Cancel `task`, and close its stream unless that is `chosen`."""
+    if task.cancel():
+        await asyncio.wait((task,))
+    if (stream := _stream_of(task)) is not None and stream is not chosen:
+        await stream.close()
