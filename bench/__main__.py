@@ -8,6 +8,7 @@
     python -m bench storage        disk use, bytes written and CPU time of loads and catch-ups
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
     python -m bench availability   recovery from faults with TLS, auth and many clients
+    python -m bench expiring       memory, restart and expiry with --keys keys that have a TTL
 
 docs/develop/benchmarks.md explains the results.
 """
@@ -19,7 +20,17 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench import availability, etcd_api, large, library, ratios, report, storage, transactions
+from bench import (
+    availability,
+    etcd_api,
+    expiring,
+    large,
+    library,
+    ratios,
+    report,
+    storage,
+    transactions,
+)
 from bench.load import KEY_COUNT
 from bench.machine import describe
 from bench.systems import KvorumSystem
@@ -33,7 +44,7 @@ ROWS = {
     "availability": availability.ROWS,
 }
 """The workloads that ``--rows`` selects from."""
-BENCHMARKS = (*ROWS, "transactions", "storage", "large")
+BENCHMARKS = (*ROWS, "transactions", "storage", "large", "expiring")
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -67,6 +78,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             return cases
         case "large":
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
+        case "expiring":
+            results = await expiring.measure(directory, options.keys, rounds, _log)
         case "availability":
             results = availability.measure(directory, options.rows, rounds, options.clients, _log)
         case "storage":

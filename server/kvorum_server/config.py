@@ -330,10 +330,10 @@ class Config:
         1,
     )
     leases_max: int = _option(
-        100_000, "Maximum leases in a group; a key with its own time to live counts as one.", 1
+        100_000, "Maximum leases in a group. Below feature level 7, keys with a TTL count too.", 1
     )
     user_leases_max: int = _option(
-        0, "Maximum leases of one user in a partition; 0 = only leases_max applies.", 0
+        0, "Maximum leases and keys with a TTL of one user in a partition; 0 = no limit.", 0
     )
     lease_keys_max: int = _option(10_000, "Maximum keys attached to one lease.", 1)
     lease_keep_alives_max: int = _option(1000, "Maximum leases renewed by one keep-alive.", 1)

@@ -73,6 +73,8 @@ class MachineStatus:
     compacted_revision: int
     sessions: int
     leases: int
+    counted_leases: int
+    """The leases that count towards ``leases_max``."""
     transactions: int
     """Number of transactions that hold locks and whose outcome this group does not know yet."""
     oldest_transaction_since: int | None
@@ -91,6 +93,7 @@ class MachineStatus:
         leases: int,
         transactions: int = 0,
         oldest_transaction_since: int | None = None,
+        counted_leases: int = 0,
     ) -> None:
         self.applied_index = applied_index
         self.applied_term = applied_term
@@ -99,6 +102,7 @@ class MachineStatus:
         self.compacted_revision = compacted_revision
         self.sessions = sessions
         self.leases = leases
+        self.counted_leases = counted_leases
         self.transactions = transactions
         self.oldest_transaction_since = oldest_transaction_since
 

@@ -384,7 +384,9 @@ class Attempt:
         """Create a lease and return its ID."""
         if identity in self.leases:
             raise Refused(ErrorCode.LEASE_EXISTS)
-        if len(self.leases) == self.model.leases_max:
+        exempts = self.model.level >= 7
+        counted = sum(not (exempts and lease.private) for lease in self.leases.values())
+        if counted == self.model.leases_max and not (exempts and private):
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
         if not identity:
             while self.model.next_lease in self.leases:

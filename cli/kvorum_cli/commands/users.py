@@ -131,13 +131,18 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
 
 @user.command(cls=Command, examples="kvorum user remove ann")
 @click.argument("name")
-def remove(name: str) -> None:
-    """Remove a user.
+@click.option("--keep-keys", is_flag=True, help="Keep the user's expiring keys until they expire.")
+def remove(name: str, keep_keys: bool) -> None:
+    """Remove a user, and delete its expiring keys.
 
-    Rejected if no user with the capability 'users' would remain.
+    These are the keys that the user wrote with a TTL or a lease, including its locks. Rejected if
+    no user with the capability 'users' would remain.
     """
-    call(lambda client: client.remove_user(name), name)
-    _print_result(f"user {name} removed", {"removed": name})
+    count = call(lambda client: client.remove_user(name, keep_keys=keep_keys), name)
+    _print_result(f"user {name} removed", {"removed": name, "expiring_keys": count})
+    if count != 0 and not settings().json:
+        keys = "any expiring keys" if count is None else f"{count} expiring key{'s' * (count > 1)}"
+        click.echo(f"{'keeping' if keep_keys else 'deleting'} {keys} of this user", err=True)
 
 
 @user.command("list", cls=Command, examples="kvorum user list --output json")

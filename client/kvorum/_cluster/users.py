@@ -8,9 +8,9 @@ removing something that no longer exists is rejected.
 from collections.abc import Sequence
 
 from kvorum._cluster.members import _change
-from kvorum._core.results import ACCOUNTS
+from kvorum._core.results import ACCOUNTS, Decoder
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._errors import InvalidRequest
+from kvorum._errors import DeadlineExceeded, InvalidRequest, Unavailable
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import as_key, as_text, range_of
 from kvorum._types import Accounts, Bytes, Duration
@@ -22,9 +22,15 @@ from kvorum_proto.command_pb2 import (
     RevokeCertificate,
     Submission,
 )
+from kvorum_proto.levels import EXPIRING_KEYS_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum_proto.threads import in_thread
+
+_NUMBERS: Decoder[dict[str, int]] = Decoder(
+    "users", lambda result: {user.name: user.number for user in result.users.users}
+)
+_OWNED_KEYS: Decoder[int] = Decoder("leases", lambda result: result.leases.owned_keys)
 
 
 class UserMethods(KeyValue):
@@ -116,12 +122,18 @@ class UserMethods(KeyValue):
         if login is not None and login.user == name and login.password and password:
             login.password = password
 
-    async def remove_user(self, name: str, *, timeout: Duration | None = None) -> None:
-        """Delete a user.
+    async def remove_user(
+        self, name: str, *, keep_keys: bool = False, timeout: Duration | None = None
+    ) -> int | None:
+        """Delete a user, and the keys that the user wrote with a TTL or a lease.
 
         Args:
             name: The name of the user.
+            keep_keys: Keep those keys until they expire. Requires feature level 7.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The number of those keys; None below feature level 7, or if a partition is unavailable.
 
         Raises:
             InvalidRequest: The user does not exist, or is the last one with the `users` capability.
@@ -132,11 +144,35 @@ class UserMethods(KeyValue):
             await kv.remove_user("guest")
             assert "guest" not in [user.name for user in (await kv.accounts()).users]
         """
-        known = await self.accounts(timeout=timeout)
-        _check_known("user", name, [user.name for user in known.users])
+        caller, query = self._caller, Query()
+        await caller.table("accounts", timeout)
+        query.users.SetInParent()
+        numbers = await caller.query(
+            caller.dispatcher.route(CATALOG_GROUP), query, _NUMBERS, timeout
+        )
+        _check_known("user", name, list(numbers))
+        count = None
+        if caller.dispatcher.directory.level >= EXPIRING_KEYS_LEVEL:
+            count = await self._count_owned_keys(numbers[name], timeout)
+        elif keep_keys:
+            raise InvalidRequest(
+                f"keeping the keys needs feature level {EXPIRING_KEYS_LEVEL}; run 'kvorum cluster "
+                f"level {EXPIRING_KEYS_LEVEL}', or remove the user's roles now and the user later"
+            )
         submission = Submission()
-        submission.remove_user.name = name
-        await _change(self._caller, submission, timeout)
+        submission.remove_user.name, submission.remove_user.keep_leases = name, keep_keys
+        await _change(caller, submission, timeout)
+        return count
+
+    async def _count_owned_keys(self, user: int, timeout: Duration | None) -> int | None:
+        caller, query = self._caller, Query()
+        query.leases.owner = user
+        routes = map(caller.dispatcher.route, (await caller.table("leases", timeout)).groups)
+        calls = [caller.start_query(route, query, _OWNED_KEYS, timeout) for route in routes]
+        try:
+            return sum(await caller.finish_all(calls))
+        except (Unavailable, DeadlineExceeded):
+            return None  # an outage must not keep a compromised user from being removed
 
     async def add_role(self, name: str, *, timeout: Duration | None = None) -> None:
         """Create a role without permissions. An existing role is left unchanged.

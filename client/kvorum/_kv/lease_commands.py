@@ -11,7 +11,7 @@ from kvorum._errors import KvorumError, LeaseNotFound
 from kvorum._io.caller import Caller, first_error, partly_applied
 from kvorum._kv.key_value import KeyValue, allow_staleness
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS, wait_for_key_deletion
-from kvorum._operations import as_int64, as_key, as_ttl_ms
+from kvorum._operations import as_int64, as_key, as_ttl_ms, as_whole
 from kvorum._types import Bytes, Duration, LeaseInfo
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 
@@ -214,10 +214,14 @@ class LeaseMethods(KeyValue):
             if not next_key:
                 return replace(info, keys=tuple(keys))
 
-    async def leases(self, *, timeout: Duration | None = None) -> tuple[LeaseInfo, ...]:
+    async def leases(
+        self, *, after: int = 0, limit: int = 0, timeout: Duration | None = None
+    ) -> tuple[LeaseInfo, ...]:
         """List all leases of the cluster.
 
         Args:
+            after: List only higher ids.
+            limit: The maximum number of leases; 0 means no limit.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -232,15 +236,17 @@ class LeaseMethods(KeyValue):
         found: dict[int, list[LeaseInfo]] = {}
         for group in table.groups:
             more, query = True, Query()
-            query.leases.SetInParent()
-            while more:
+            query.leases.after, count = as_int64(after, "after"), 0
+            while more and not 0 < as_whole(limit, "limit") <= count:
                 route = self._caller.dispatcher.route(group)
                 page, more = await self._caller.query(route, query, LEASES, timeout)
+                count += len(page)
                 for info in page:
                     found.setdefault(info.id, []).append(info)
                     query = Query()
                     query.leases.after = info.id
-        return tuple(one for _, parts in sorted(found.items()) if (one := _merge_parts(parts)))
+        first = sorted(found.items())[: limit or None]
+        return tuple(one for _, parts in first if (one := _merge_parts(parts)))
 
 
 def _new_id(caller: Caller) -> int:

@@ -68,7 +68,9 @@ class AccountTable:
         return cls(
             {user.name: user for user in saved.users},
             {role.name: role for role in saved.roles},
-            AuthState(enabled=saved.enabled, last_number=saved.last_number),
+            AuthState(
+                enabled=saved.enabled, last_number=saved.last_number, kept_owners=saved.kept_owners
+            ),
             {one.serial: one for one in saved.revoked_certificates},
         )
 
@@ -83,6 +85,7 @@ class AccountTable:
             users=self.users.values(),
             roles=self.roles.values(),
             last_number=self.state.last_number,
+            kept_owners=self.state.kept_owners,
             revoked_certificates=self.revoked_certificates.values(),
         )
 
@@ -126,8 +129,11 @@ class AccountTable:
                 self._set_password(submission.set_password, index, level)
             case "remove_user":
                 users = dict(self.users)
-                users.pop(submission.remove_user.name, None)
+                removed = users.pop(submission.remove_user.name, None)
                 self._replace(users, self.roles)
+                if removed is not None and submission.remove_user.keep_leases:
+                    self.state = _copy(self.state)
+                    self.state.kept_owners.append(removed.number)
             case "add_role":
                 self._add_role(submission.add_role.name)
             case "remove_role":

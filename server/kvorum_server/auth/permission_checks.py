@@ -131,6 +131,8 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
             ):
                 return _denied("none of your roles may read all keys of this lease")
             return None
+        case "leases" if query.leases.owner:
+            return authorize_capability(permissions, "users")
         case "leases" | "members":
             return authorize_capability(permissions, "status")
         case "transactions":

@@ -194,8 +194,7 @@ async def write_key(client: AsyncClient, key: bytes, value: bytes | None, revisi
 
 async def list_leases(client: AsyncClient, after: int | None) -> Json:
     """Return a page of the leases whose id is greater than `after`, or the first page for None."""
-    leases = await client.leases(timeout=READ_SECONDS)
-    later = [one for one in leases if after is None or one.id > after]
+    later = await client.leases(after=after or 0, limit=ROWS_MAX + 1, timeout=READ_SECONDS)
     return {"leases": [_lease(one) for one in later[:ROWS_MAX]], "more": len(later) > ROWS_MAX}
 
 

@@ -31,6 +31,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import (
     DELETE_STEP_LEVEL,
+    EXPIRING_KEYS_LEVEL,
     FEATURE_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
@@ -147,7 +148,7 @@ class KvMachine:
         self._space, self._group, self._overlay, self._config = space, group, overlay, config
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
         self._format = meta.format
-        self._leases = LeaseTable(space, overlay, config)
+        self._leases = LeaseTable(space, overlay, config, meta.format)
         cache = RowCache(config.row_cache_bytes) if cache is None else cache
         self._versions = Versions(
             space,
@@ -269,6 +270,7 @@ class KvMachine:
             self.continue_entry()
         results: list[bytes] = []
         self.hash_due = False
+        self._leases.indexes_ttls |= entry.level >= EXPIRING_KEYS_LEVEL
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
                 submissions = commands_in(entry.payload)
@@ -590,16 +592,16 @@ class KvMachine:
 
     def owners(self) -> set[int]:
         """Return the numeric ids of the users that own a client session or a lease."""
-        return {*self._sessions.owners.by_user, *self._leases.owners.by_user}
+        return {*self._sessions.owners.by_user, *self._leases.users()}
 
-    def release_commands(self, users: set[int], count_max: int) -> list[Submission]:
-        """Return commands that close the client sessions and revoke the leases owned by the user
-        ids in `users`. At most `count_max` commands of each kind are returned.
+    def release_commands(self, users: set[int], kept: set[int], count_max: int) -> list[Submission]:
+        """Return up to `count_max` commands that close the sessions of `users`, and as many that
+        revoke their leases. The leases of the users in `kept` are left to expire.
         """
         # Each command runs as the owner. By the time it is applied, the lease may be gone and
         # another user may have created one with the same id. That lease must not be revoked.
         sessions = islice(self._sessions.owners.owned_by(users), count_max)
-        leases = islice(self._leases.owners.owned_by(users), count_max)
+        leases = islice(self._leases.owned_by(users - kept), count_max)
         return [
             Submission(principal=user, session_close=SessionClose(session=session))
             for user, session in sessions
@@ -639,6 +641,7 @@ class KvMachine:
             compacted_revision=self._versions.compacted_revision,
             sessions=len(self._sessions),
             leases=len(self._leases),
+            counted_leases=self._leases.counted,
             transactions=len(self._transactions),
             oldest_transaction_since=self._transactions.oldest_since,
         )

@@ -26,7 +26,8 @@ from kvorum_server.config import Config
 from kvorum_server.kv.commands.locks import NOW, locked
 from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection, check_token
-from kvorum_server.kv.sessions.lease import LeaseState, LeaseTable
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.sessions.lease_state import LeaseState
 from kvorum_server.kv.timeline_queries import TimelineQueries
 from kvorum_server.kv.transactions.footprint import footprint_of_range
 from kvorum_server.kv.transactions.transaction import Transactions
@@ -244,6 +245,9 @@ class Queries:
         result = Result()
         answer = result.leases
         answer.SetInParent()
+        if query.owner:
+            answer.owned_keys = self._leases.owned_keys(query.owner)
+            return result
         page = self._config.scan_page_keys_max
         limit = min(query.limit, page) if query.limit else page
         for identity, lease in islice(self._leases.above(query.after), limit + 1):

@@ -132,6 +132,11 @@ The fields are the TTL (ms), the deadline (ms), whether the lease has expired or
 whether the server created it for a single put with a TTL.
 """
 
+TTL_INDEX: Final = struct.Struct(">QQ")
+"""The key of an index row: a deadline or an owner, and a lease id. (0, owner) stores a count."""
+
+TTL_COUNT: Final = struct.Struct(">Q")
+
 OWNER: Final = struct.Struct(">Q")
 """The ``struct`` format of the owner's user id, an optional last field of a stored session or
 lease.

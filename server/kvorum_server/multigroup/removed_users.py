@@ -28,7 +28,8 @@ def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -
     # Numbers are never reused. A higher number belongs to a user not yet in this catalog copy.
     removed = {user for user in owners if user <= accounts.state.last_number}
     removed.difference_update(user.number for user in accounts.users.values())
+    kept = set(accounts.state.kept_owners)
     for replica, machine in machines:
-        for command in machine.release_commands(removed, COMMANDS_MAX):
+        for command in machine.release_commands(removed, kept, COMMANDS_MAX):
             name = b"release " + command.SerializeToString()
             replica.requests.queue_follow_up(name, command, COMMANDS_MAX, is_urgent=False)

@@ -27,8 +27,8 @@ from kvorum_server.kv.versions.group_view import (
     group_error,
     items_error,
     leases_error,
+    restore_leases,
     restored_items,
-    restored_leases,
     restored_meta,
 )
 from kvorum_server.storage.engine import SPACE_BYTES
@@ -167,7 +167,7 @@ class BackupLoader:
             lease._replace(owner=0) if (lease.owner or 0) > self._last_user else lease
             for lease in block.leases()
         ]
-        reason = leases_error(max(self._old_leases, default=0), leases)
+        reason = leases_error(next(reversed(self._old_leases), 0), leases)
         if reason is not None:
             raise self._damaged(reason)
         self._old_leases.update((lease.lease, lease) for lease in leases)
@@ -256,7 +256,7 @@ class BackupLoader:
                 # If the number of partitions changes, only the leases that have keys are restored.
                 # They get new ids, because the ids of different partitions may collide. Clients do
                 # not know the new ids, so all clients must request new leases.
-                engine.write(restored_leases(restored.space, meta, self._leases[group].values()))
+                restore_leases(engine, restored.space, meta, self._leases[group].values())
 
     def _damaged(self, reason: str) -> CorruptBackup:
         return CorruptBackup(self._reader.name, self._reader.offset, reason)

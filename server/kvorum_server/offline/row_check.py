@@ -53,11 +53,14 @@ from kvorum_server.kv.rows import (
     SESSION_RESULT,
     SESSION_ROW,
     TRAILER_LENGTH,
+    TTL_COUNT,
+    TTL_INDEX,
     VERSION,
     HistoryKind,
     events_end,
     mod_revision,
 )
+from kvorum_server.kv.sessions.lease_state import LeaseState, lease_in
 from kvorum_server.kv.sessions.request_ids import DIGEST_BYTES
 from kvorum_server.kv.sessions.session import POSITION_BITS
 from kvorum_server.kv.versions.large_values import (
@@ -147,6 +150,7 @@ class RowCheck:
         yet. Every version has one such event, so this is 0 after a scan of intact data.
         """
         self._findings = findings
+        self._ttl_counts: Counter[int] = Counter()
         self._checks: dict[Table, Callable[[bytes, bytes], None]] = {
             Table.CURRENT: self._current,
             Table.LARGE: self._large,
@@ -156,6 +160,9 @@ class RowCheck:
             Table.SESSION: self._session,
             Table.LEASE: self._lease,
             Table.LEASE_KEY: self._lease_key,
+            Table.TTL: self._ttl,
+            Table.TTL_DEADLINE: self._ttl_deadline,
+            Table.TTL_OWNER: self._ttl_owner,
             Table.PREPARED: self._prepared,
             Table.DECIDED: self._decided,
             Table.PHASE: self._phase,
@@ -503,9 +510,42 @@ class RowCheck:
                 f"must be positive, and its deadline ({deadline}) must be at most {latest}"
             )
 
+    def _indexed(self, lease: int) -> LeaseState | None:
+        row = self._engine.get(table_prefix(self._space, Table.TTL) + LEASE_ID.pack(lease))
+        return None if row is None else lease_in(row, 1, is_indexed=True)
+
+    def _ttl(self, rest: bytes, row: bytes) -> None:
+        (identity,), lease = LEASE_ID.unpack(rest), lease_in(row, 1, is_indexed=True)
+        self._ttl_counts[lease.owner] += 1
+        self._lease(rest, row)
+        needed = [(Table.TTL_DEADLINE, lease.deadline, identity), (Table.TTL_OWNER, 0, lease.owner)]
+        if lease.owner:
+            needed.append((Table.TTL_OWNER, lease.owner, identity))
+        for table, *numbers in needed:
+            if (
+                self._engine.get(table_prefix(self._space, table) + TTL_INDEX.pack(*numbers))
+                is None
+            ):
+                raise InvalidRow(f"lease {identity} is missing from the index {table.name.lower()}")
+
+    def _ttl_deadline(self, rest: bytes, row: bytes) -> None:
+        deadline, identity = TTL_INDEX.unpack(rest)
+        if row or (lease := self._indexed(identity)) is None or lease.deadline != deadline:
+            raise InvalidRow(f"the indexed lease {identity} is missing or has another deadline")
+
+    def _ttl_owner(self, rest: bytes, row: bytes) -> None:
+        owner, number = TTL_INDEX.unpack(rest)
+        if not owner:
+            (count,), found = TTL_COUNT.unpack(row), self._ttl_counts[number]
+            if count != found:
+                raise InvalidRow(f"user {number} has {found} keys with a TTL, not {count}")
+        elif row or (lease := self._indexed(number)) is None or lease.owner != owner:
+            raise InvalidRow(f"the indexed lease {number} is missing or has another owner")
+
     def _lease_key(self, rest: bytes, row: bytes) -> None:
         (lease,), escaped = LEASE_ID.unpack_from(rest), rest[LEASE_ID.size :]
-        if row or self._engine.get(self._lease_prefix + LEASE_ID.pack(lease)) is None:
+        stored = self._engine.get(self._lease_prefix + LEASE_ID.pack(lease))
+        if row or (stored is None and self._indexed(lease) is None):
             raise InvalidRow(
                 f"the database is corrupt: the record that attaches a key to lease {lease} is "
                 "malformed, or the lease itself is missing from storage"

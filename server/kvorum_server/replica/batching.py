@@ -30,6 +30,7 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_proto.levels import (
+    EXPIRING_KEYS_LEVEL,
     FENCED_COMMANDS_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
@@ -325,6 +326,8 @@ def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, 
 def _check_level(submission: Submission, level: int) -> Error | None:
     if level < REQUEST_IDS_LEVEL and not submission.session and submission.HasField("request"):
         return _needs_level("request ids", REQUEST_IDS_LEVEL, level)
+    if level < EXPIRING_KEYS_LEVEL and submission.remove_user.keep_leases:
+        return _needs_level("the kept keys of a removed user", EXPIRING_KEYS_LEVEL, level)
     if level < FENCED_COMMANDS_LEVEL and submission.HasField("within"):
         return _needs_level("fenced commands", FENCED_COMMANDS_LEVEL, level)
     if level < WRITE_OPTIONS_LEVEL:

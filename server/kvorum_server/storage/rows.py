@@ -59,6 +59,9 @@ class Table(enum.IntEnum):
     REQUEST = 10
     LARGE = 11
     VALUE = 12
+    TTL = 13
+    TTL_DEADLINE = 14
+    TTL_OWNER = 15
     MEMBER = 16
     EXPECTED_MEMBER = 17
     REMOVED_MEMBER = 18

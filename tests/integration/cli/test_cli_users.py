@@ -61,9 +61,10 @@ def test_prefix_grant_gives_access_to_a_namespace(kvorum: UserShell) -> None:
     assert rejection == "kvorum: put 'a': none of your roles may write the key 'a'\n"
     assert "billing/..." in kvorum("root", "role", "list")
     assert "dan" in kvorum("root", "user", "list")
+    kvorum("dan", "put", "billing/session", "1", "--ttl", "1h")
     kvorum("root", "role", "revoke", "billing", "--from", "dan")
     kvorum("dan", "--namespace", "billing", "put", "a", "1", code=5)
-    kvorum("root", "user", "remove", "dan")
+    assert "keeping 1 expiring key " in kvorum("root", "user", "remove", "dan", "--keep-keys")
     assert "no user of this name has this password" in kvorum("dan", "get", "a", code=5)
 
 

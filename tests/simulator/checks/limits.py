@@ -27,7 +27,7 @@ def queues(replica: Replica, config: Config) -> Iterator[tuple[str, int, int]]:
     yield "pending commands", requests.pending_commands, pending_max
     yield "waiting queries", requests.reads.waiting, config.pending_commands_max
     yield "sessions", replica.machine.status().sessions, config.sessions_max
-    yield "leases", replica.machine.status().leases, config.leases_max
+    yield "leases", replica.machine.status().counted_leases, config.leases_max
     yield "snapshot chunks in flight", replica.transfers.chunks_in_flight, config.snapshot_window
     # The leader limits uncommitted entries separately, because they cannot be compacted. A follower
     # accepts whole messages.

@@ -47,7 +47,7 @@ class UpkeepCheck:
         )
 
     def _check_leases(self, node, replica):
-        for _, row in _rows(node, replica, Table.LEASE):
+        for _, row in (*_rows(node, replica, Table.LEASE), *_rows(node, replica, Table.TTL)):
             _, deadline, _, _ = LEASE_ROW.unpack_from(row)
             self._require_on_time(replica, "the expiry of a lease", deadline)
 

@@ -12,22 +12,24 @@ command never reads a node's clock.
 """
 
 from collections.abc import Iterator
-from heapq import heapify, heappop, heappush
+from heapq import heapify, heappop, heappush, merge
 from itertools import islice
-from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Put, Submission
-from kvorum_proto.levels import DISTINCT_IDS_LEVEL
+from kvorum_proto.levels import DISTINCT_IDS_LEVEL, EXPIRING_KEYS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, encoded_owner, owner_in
+from kvorum_server.kv.rows import LEASE_ID
+from kvorum_server.kv.sessions.lease_state import LeaseState, lease_in, lease_row
 from kvorum_server.kv.sessions.owners import Owners
 from kvorum_server.kv.sessions.session import POSITION_BITS
+from kvorum_server.kv.sessions.ttl_index import TtlIndex
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
     DamagedRows,
     Table,
     escape,
+    rows_format,
     table_end,
     table_prefix,
     unescape,
@@ -64,26 +66,6 @@ def timestamp_command() -> Submission:
     return Submission(lease_keep_alive=LeaseKeepAlive())
 
 
-class LeaseState(NamedTuple):
-    """The state of one lease. ``deadline`` is its expiry time, in milliseconds on the Raft group's
-    clock.
-    """
-
-    ttl_ms: int
-    deadline: int
-    is_ending: bool
-    """Whether the lease has expired or was revoked. It exists until all its keys are deleted."""
-    is_private: bool
-    """Whether the server created the lease for a put with a TTL. It is deleted with that key."""
-    keys: int
-    owner: int = 0
-    """The id of the user that owns the lease, or 0 if it has no owner.
-
-    The owner is the user that granted the lease. A lease without an owner is assigned to the first
-    authenticated user that renews it.
-    """
-
-
 def id_offset_of(group: int, level: int) -> int:
     """Return the offset that the partition `group` adds to the lease ids that it generates, so that
     different partitions generate different ids. Return 0 if the cluster's format version `level`
@@ -102,7 +84,8 @@ class LeaseTable:
     afterwards. It must call ``move`` whenever a put or delete attaches a key to a lease or detaches
     a key from one.
 
-    The attached keys are listed only in the storage engine; memory holds their count.
+    The attached keys are listed only in the storage engine; memory holds their count. From
+    feature level 7, new private leases are not in memory at all (see ``TtlIndex``).
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> leases = LeaseTable(1, Overlay(MemoryEngine()), Config())
@@ -126,11 +109,14 @@ class LeaseTable:
         "_overlay",
         "_postponed",
         "_prefix",
+        "_private",
         "_reserved_keys",
         "_reserved_ttls",
         "_space",
+        "_ttls",
         "_undo",
         "_undo_keys",
+        "indexes_ttls",
         "owners",
         "stalled_until",
         "stamp",
@@ -138,7 +124,7 @@ class LeaseTable:
         "user_leases_max",
     )
 
-    def __init__(self, space: int, overlay: Overlay, config: Config) -> None:
+    def __init__(self, space: int, overlay: Overlay, config: Config, row_format: int = 1) -> None:
         self._space = space
         self._overlay = overlay
         self._prefix = table_prefix(space, Table.LEASE)
@@ -172,17 +158,50 @@ class LeaseTable:
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
         self._undo_keys: list[tuple[bytes, bytes | None]] = []
+        self.indexes_ttls = row_format >= rows_format(EXPIRING_KEYS_LEVEL)
+        """Whether new private leases go to the index, and none counts towards ``leases_max``."""
+        self._ttls = TtlIndex(space, overlay)
         self._leases = self._load()
+        self._private = sum(lease.is_private for lease in self._leases.values())
         self.owners = _owners_of(self._leases)
         self._heap: list[tuple[int, int]] = []
         self._rebuild_heap()
 
     def __len__(self) -> int:
+        return len(self._leases) + self._ttls.total
+
+    @property
+    def counted(self) -> int:
+        """The number of leases that count towards ``leases_max``."""
+        if self.indexes_ttls:
+            return len(self._leases) - self._private
         return len(self._leases)
 
     def find(self, identity: int) -> LeaseState | None:
         """Return the lease with this id, or None."""
-        return self._leases.get(identity)
+        lease = self._leases.get(identity)
+        return self._ttls.find(identity) if lease is None else lease
+
+    def _get(self, identity: int) -> LeaseState:
+        lease = self.find(identity)
+        assert lease is not None, "the lease does not exist"
+        return lease
+
+    def users(self) -> set[int]:
+        """Return the users that own a lease."""
+        return {*self.owners.by_user, *self._ttls.counts} - {0}
+
+    def owned_by(self, users: set[int]) -> Iterator[tuple[int, int]]:
+        """Yield (user, lease id) for the leases of `users`."""
+        yield from self.owners.owned_by(users)
+        for user in users:
+            for identity in self._ttls.owned_by(user):
+                yield user, identity
+
+    def owned_keys(self, user: int) -> int:
+        """Return the number of keys that are attached to the leases of `user`."""
+        keys = sum(self._leases[identity].keys for _, identity in self.owners.owned_by([user]))
+        return keys + self._ttls.counts.get(user, 0)
 
     def find_own(self, identity: int) -> LeaseState | None:
         """Return the lease with the id `identity`. Return None if it does not exist, or if its
@@ -190,7 +209,7 @@ class LeaseTable:
 
         Leases of other users are hidden because lease ids can be guessed.
         """
-        lease = self._leases.get(identity)
+        lease = self.find(identity)
         is_foreign = lease is not None and lease.owner and self.user not in (0, lease.owner)
         return None if is_foreign else lease
 
@@ -217,10 +236,9 @@ class LeaseTable:
             if lease is None:
                 self._overlay.delete(key)
             else:
-                ttl_ms, deadline, is_ending, is_private, _, owner = lease
-                row = LEASE_ROW.pack(ttl_ms, deadline, is_ending, is_private)
-                self._overlay.put(key, row + encoded_owner(owner))
+                self._overlay.put(key, lease_row(lease))
         self._changed.clear()
+        self._ttls.store()
 
     def begin_transaction(self) -> None:
         """Start saving undo information, so that ``roll_back`` can revert the following changes to
@@ -255,23 +273,26 @@ class LeaseTable:
         """
         if self._is_taken(identity):
             raise Rejection(ErrorCode.LEASE_EXISTS, f"lease {identity} exists; choose another id")
-        self.check_capacity(replaced)
+        self.check_capacity(replaced, is_private=is_private)
         return self.create(identity, ttl_ms, self.user, is_private=is_private)
 
-    def check_capacity(self, replaced: int) -> None:
+    def check_capacity(self, replaced: int, *, is_private: bool = True) -> None:
         """Raise Rejection if the group or the user cannot have another lease."""
-        if len(self._leases) + sum(self._reserved_ttls.values()) >= self._leases_max:
+        if not (is_private and self.indexes_ttls) and self.counted >= self._leases_max:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"the group has reached its limit of {self._leases_max} leases (leases_max); "
                 "revoke some, or use fewer keys with a ttl",
                 legacy_message=f"the group has leases_max ({self._leases_max}) leases",
             )
+        if not self.user_leases_max:
+            return
         # The key leaves the lease `replaced`. A private one ends, so the count is unchanged.
-        old = self._leases.get(replaced)
+        old = self.find(replaced)
         is_refresh = old is not None and old.is_private and old.owner == self.user
         owned = self.owners.count(self.user) + self._reserved_ttls.get(self.user, 0)
-        if not is_refresh and 0 < self.user_leases_max <= owned:
+        owned += self._ttls.counts.get(self.user, 0)
+        if not is_refresh and self.user_leases_max <= owned:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"this user has reached the limit of {self.user_leases_max} leases in the group "
@@ -283,8 +304,9 @@ class LeaseTable:
         if identity == 0:
             identity = self._choose()
         deadline = self.stamp + ttl_ms
-        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, 0, owner))
-        if self.stamp < self.stalled_until:
+        is_indexed = is_private and self.indexes_ttls
+        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, 0, owner, is_indexed))
+        if self.stamp < self.stalled_until and not is_indexed:
             # The client could not renew the lease while it waited for this response.
             self._postponed[identity] = self.stalled_until + ttl_ms
         return identity
@@ -299,7 +321,7 @@ class LeaseTable:
 
     def _is_taken(self, identity: int) -> bool:
         # A prepared put must not find a new lease with the id of one that has ended.
-        return identity in self._leases or identity in self._reserved_keys
+        return self.find(identity) is not None or identity in self._reserved_keys
 
     def _choose(self) -> int:
         """Return an unused lease id, derived from the log entry's index and a counter.
@@ -316,9 +338,11 @@ class LeaseTable:
         lease = self.find_own(identity)
         if lease is None or lease.is_ending:
             return 0
-        ttl_ms, _, _, is_private, keys, owner = lease
+        ttl_ms, _, _, is_private, keys, owner, is_indexed = lease
         deadline, owner = self.stamp + ttl_ms, owner or self.user
-        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, keys, owner))
+        self._set(
+            identity, LeaseState(ttl_ms, deadline, False, is_private, keys, owner, is_indexed)
+        )
         return ttl_ms
 
     def end(self, identity: int) -> None:
@@ -328,7 +352,7 @@ class LeaseTable:
         A lease without keys is deleted immediately. Otherwise the caller must delete the keys, and
         the lease is deleted with the last one.
         """
-        lease = self._leases[identity]
+        lease = self._get(identity)
         # Normally a lease and its keys are deleted in one revision, but a lease may have more keys
         # than one command may delete. With its deadline in the past, the leader keeps proposing its
         # expiry until all keys are deleted.
@@ -373,12 +397,12 @@ class LeaseTable:
         """Move a key from the lease `source` to the lease `target`; 0 means no lease."""
         if source:
             self._put_key(self._key_prefix + LEASE_ID.pack(source) + escaped, None)
-            lease = self._leases[source]
+            lease = self._get(source)
             assert lease.keys > 0, "the source lease has no keys"
             self._store_or_delete(source, lease._replace(keys=lease.keys - 1))
         if target:
             self._put_key(self._key_prefix + LEASE_ID.pack(target) + escaped, b"")
-            lease = self._leases[target]
+            lease = self._get(target)
             self._set(target, lease._replace(keys=lease.keys + 1))
 
     def keys(self, identity: int, count_max: int, first: bytes = b"") -> list[bytes]:
@@ -399,7 +423,11 @@ class LeaseTable:
 
         Do not call while a log entry is being applied.
         """
-        start = self._prefix + LEASE_ID.pack(max(0, identity) + 1)
+        identity = max(0, identity)
+        return iter(merge(self._unindexed_above(identity), self._ttls.above(identity)))
+
+    def _unindexed_above(self, identity: int) -> Iterator[tuple[int, LeaseState]]:
+        start = self._prefix + LEASE_ID.pack(identity + 1)
         for row_key, _ in self._overlay.scan(start, table_end(self._space, Table.LEASE)):
             (found,) = LEASE_ID.unpack_from(row_key, len(self._prefix))
             yield found, self._leases[found]
@@ -429,7 +457,8 @@ class LeaseTable:
                 found[identity] = due_at
         for identity, deadline in found.items():
             heappush(heap, (deadline, identity))
-        return list(found)
+        # Locks come first, so that a backlog of expired keys does not delay a successor.
+        return list(found) + self._ttls.due(log_time, self._due_max - len(found))
 
     def _due_at(self, identity: int, lease: LeaseState) -> int:
         return max(lease.deadline, self._postponed.get(identity, 0))
@@ -446,12 +475,20 @@ class LeaseTable:
         self._set(identity, None if should_delete else lease)
 
     def _set(self, identity: int, lease: LeaseState | None) -> None:
-        """Set the state of the lease with the id `identity` to `lease`. Passing None deletes the
-        lease.
-        """
-        before = self._leases.get(identity)
+        """Set the state of a lease. None deletes it."""
+        before = self.find(identity)
         if self._undo is not None:
             self._undo.setdefault(identity, before)
+        if before is not None and lease is not None and before.is_indexed != lease.is_indexed:
+            # A rollback restores a lease whose id the txn had granted again.
+            self._set(identity, None)
+            before = None
+        either = before if lease is None else lease
+        if either is not None and either.is_indexed:
+            self._ttls.replace(identity, before, lease)
+            return
+        self._private += lease is not None and lease.is_private
+        self._private -= before is not None and before.is_private
         self._changed.add(identity)
         self.owners.move(
             identity, 0 if before is None else before.owner, 0 if lease is None else lease.owner
@@ -492,15 +529,17 @@ class LeaseTable:
         """Load the leases from storage. Raises DamagedRows if a key's lease is missing."""
         keys: dict[int, int] = {}
         end = table_end(self._space, Table.LEASE_KEY)
-        for row_key, _ in self._overlay.scan(self._key_prefix, end):
-            (identity,) = LEASE_ID.unpack_from(row_key, len(self._key_prefix))
-            keys[identity] = keys.get(identity, 0) + 1
+        # One scan is faster than a seek for each lease, but would also read all indexed keys.
+        if not self._ttls.total:
+            for row_key, _ in self._overlay.scan(self._key_prefix, end):
+                (identity,) = LEASE_ID.unpack_from(row_key, len(self._key_prefix))
+                keys[identity] = keys.get(identity, 0) + 1
         leases = {}
         for row_key, row in self._overlay.scan(self._prefix, table_end(self._space, Table.LEASE)):
             (identity,) = LEASE_ID.unpack_from(row_key, len(self._prefix))
-            ttl_ms, deadline, is_ending, is_private = LEASE_ROW.unpack_from(row)
-            count, owner = keys.pop(identity, 0), owner_in(row, LEASE_ROW.size)
-            leases[identity] = LeaseState(ttl_ms, deadline, is_ending, is_private, count, owner)
+            if self._ttls.total:
+                keys[identity] = sum(1 for _ in self.iter_keys(identity))
+            leases[identity] = lease_in(row, keys.pop(identity, 0), is_indexed=False)
         if keys:
             raise DamagedRows(
                 self._space,
@@ -515,6 +554,8 @@ class LeaseTable:
         """
         assert not self._changed, "an entry is in progress"
         assert self._leases == self._load(), "the leases differ from the rows"
+        self._ttls.check_invariants()
+        assert self._private == sum(lease.is_private for lease in self._leases.values())
         assert self.owners.by_user == _owners_of(self._leases).by_user, "the owner index is stale"
         # The heap depends on the order of past changes, so it cannot be compared with one built
         # from storage. Check its properties instead.

@@ -10,11 +10,14 @@ because commands sent to the old cluster do not apply to the new one.
 
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from heapq import merge
 
 from kvorum_proto.backup_pb2 import BackupGroup
-from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
+from kvorum_proto.levels import EXPIRING_KEYS_LEVEL, FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, encode_lease
-from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
+from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, owner_in
+from kvorum_server.kv.sessions.lease_state import LeaseState, lease_row
+from kvorum_server.kv.sessions.ttl_index import TtlIndex
 from kvorum_server.kv.versions.large_values import (
     LARGE_VERSION_BYTES,
     REFERENCE_CHUNK,
@@ -24,13 +27,15 @@ from kvorum_server.kv.versions.large_values import (
     with_value,
 )
 from kvorum_server.kv.versions.mvcc import FIRST_REVISION
-from kvorum_server.storage.engine import EngineSnapshot
+from kvorum_server.storage.engine import Engine, EngineSnapshot
+from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
     SWEEP,
     MetaRow,
     Table,
     escape,
+    rows_format,
     table_end,
     table_prefix,
     unescape,
@@ -91,7 +96,8 @@ class GroupView:
         """Yield the leases in this snapshot in id order, encoded for a backup. Call this before
         :meth:`close`.
         """
-        for row_key, row in self._snapshot.scan(*self._bounds(Table.LEASE)):
+        tables = [self._snapshot.scan(*self._bounds(table)) for table in (Table.LEASE, Table.TTL)]
+        for row_key, row in merge(*tables, key=lambda row: row[0][PREFIX_BYTES:]):
             (lease,) = LEASE_ID.unpack_from(row_key, PREFIX_BYTES)
             ttl_ms, _, is_ending, is_private = LEASE_ROW.unpack_from(row)
             owner = owner_in(row, LEASE_ROW.size) if with_owners else None
@@ -177,17 +183,29 @@ def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0)
     )
 
 
-def restored_leases(
-    space: int, meta: MetaRow, leases: Iterable[BackupLease]
-) -> dict[bytes, bytes | None]:
-    """Return the rows of a backup's leases. Each gets its full TTL again, unless it was ending."""
-    prefix = table_prefix(space, Table.LEASE)
-    rows: dict[bytes, bytes | None] = {}
-    for lease, ttl_ms, is_ending, is_private, owner in leases:
+LEASES_PER_WRITE = 10_000
+
+
+def restore_leases(
+    engine: Engine, space: int, meta: MetaRow, leases: Iterable[BackupLease]
+) -> None:
+    """Write a backup's leases. Each gets its full TTL again, unless it was ending."""
+    overlay = Overlay(engine)
+    ttls = TtlIndex(space, overlay)
+    for number, (identity, ttl_ms, is_ending, is_private, owner) in enumerate(leases):
+        if number % LEASES_PER_WRITE == 0:
+            ttls.store()
+            overlay.flush()
         deadline = meta.stamp if is_ending else meta.stamp + ttl_ms
-        row = LEASE_ROW.pack(ttl_ms, deadline, is_ending, is_private)
-        rows[prefix + LEASE_ID.pack(lease)] = row + encoded_owner(owner or 0)
-    return rows
+        lease = LeaseState(ttl_ms, deadline, bool(is_ending), bool(is_private), 1, owner or 0)
+        if is_private and meta.format >= rows_format(EXPIRING_KEYS_LEVEL):
+            ttls.replace(identity, None, lease)
+        else:
+            overlay.put(
+                table_prefix(space, Table.LEASE) + LEASE_ID.pack(identity), lease_row(lease)
+            )
+    ttls.store()
+    overlay.flush()
 
 
 def restored_items(

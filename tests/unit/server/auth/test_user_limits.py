@@ -177,6 +177,17 @@ def test_removing_a_user_ends_only_its_sessions_and_leases() -> None:
     assert [item.key for item in found.range.items] == [b"a/dan", b"a/permanent"]
 
 
+def test_user_removed_with_keep_leases_loses_only_its_sessions() -> None:
+    node = node_with()
+    open_session(node, BOB)
+    node.do(wire.Submission(put=put_with_ttl(b"a/bob")), BOB)
+    query = wire.Query(leases=wire.LeasesQuery(owner=BOB.number))
+    assert node.machine.replica.machine.read(query).leases.owned_keys == 1
+    node.change(remove_user=wire.RemoveUser(name="bob", keep_leases=True))
+    node.machine.tick(4 * REPORT_TICKS)
+    assert counts(node) == (0, 1)
+
+
 def test_leases_of_a_user_that_the_catalog_copy_lacks_yet_are_kept() -> None:
     node = node_with()
     node.do(grant(), DAN)

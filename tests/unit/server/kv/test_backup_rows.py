@@ -24,8 +24,8 @@ from kvorum_server.kv.sessions.session import POSITION_BITS
 from kvorum_server.kv.versions.group_view import (
     GroupView,
     items_error,
+    restore_leases,
     restored_items,
-    restored_leases,
     restored_meta,
     slices,
 )
@@ -60,7 +60,7 @@ def restored(view: GroupView) -> Harness:
     """Return a group restored from `view`."""
     engine = MemoryEngine()
     meta = restored_meta(view.saved, BUMP)
-    engine.write(restored_leases(SPACE, meta, leases_of(view)))
+    restore_leases(engine, SPACE, meta, leases_of(view))
     engine.write(restored_items(SPACE, items_of(view), FEATURE_LEVEL))
     engine.write({MetaRow.key(SPACE): meta.encode()})
     return Harness(engine=engine)

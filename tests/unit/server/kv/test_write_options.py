@@ -16,7 +16,7 @@ QUEUE = wire.Range(key=b"q/", range_end=b"q0")
 
 @pytest.fixture
 def group():
-    harness = Harness(Config(leases_max=2, lease_keys_max=1), group=OTHER)
+    harness = Harness(Config(lease_keys_max=1), group=OTHER)
     harness.level = 7
     harness.do(GRANT)
     return harness
@@ -29,15 +29,19 @@ def part(*puts):
 @pytest.mark.parametrize("committed", [True, False])
 @pytest.mark.parametrize("options", [{"ttl_ms": 2000}, {"lease": 7}])
 def test_prepare_reserves_capacity_across_a_restart(group, options, committed):
+    def do(command):
+        command.principal, command.limits.leases_max = 5, 1
+        return group.do(command)
+
     first, second = Put(key=b"a", **options), Put(key=b"b", **options)
-    assert group.do(prepare(part(first, second))).error.code == LIMIT_EXCEEDED
-    assert group.do(prepare(part(first))).HasField("done")
+    assert do(prepare(part(first, second))).error.code == LIMIT_EXCEEDED
+    assert do(prepare(part(first))).HasField("done")
     for _ in range(2):
-        assert group.do(Submission(put=second)).error.code == LIMIT_EXCEEDED
+        assert do(Submission(put=second)).error.code == LIMIT_EXCEEDED
         group.restart()
-    group.do(finish(committed=committed))
-    assert group.do(Submission(delete=wire.Delete(key=b"a"))).delete.deleted == committed
-    assert group.do(Submission(put=second)).HasField("put")
+    do(finish(committed=committed))
+    assert do(Submission(delete=wire.Delete(key=b"a"))).delete.deleted == committed
+    assert do(Submission(put=second)).HasField("put")
 
 
 @pytest.mark.parametrize("level", [1, 7])

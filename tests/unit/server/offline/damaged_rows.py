@@ -124,6 +124,18 @@ def lost_lease(engine: RocksEngine, space: int) -> Rows:
     return {key: None}
 
 
+def ttl_without_deadline(engine: RocksEngine, space: int) -> Rows:
+    return {table_prefix(space, Table.TTL) + LEASE_ID.pack(9): LEASE_ROW.pack(9, 0, False, True)}
+
+
+def deadline_without_ttl(engine: RocksEngine, space: int) -> Rows:
+    return {table_prefix(space, Table.TTL_DEADLINE) + LEASE_ID.pack(9) * 2: b""}
+
+
+def wrong_ttl_count(engine: RocksEngine, space: int) -> Rows:
+    return {table_prefix(space, Table.TTL_OWNER) + bytes(16): LEASE_ID.pack(77)}
+
+
 def future_lease(engine: RocksEngine, space: int) -> Rows:
     key, _ = first_row(engine, space, Table.LEASE)
     return {key: LEASE_ROW.pack(60_000, 1 << 40, False, False)}
@@ -219,6 +231,9 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (session_used_before_it_was_opened, "log entry 0, before it was opened at entry"),
     (long_session, "the stored client session has an invalid length"),
     (lost_lease, "to lease 5 is malformed, or the lease itself is missing"),
+    (ttl_without_deadline, "lease 9 is missing from the index ttl_deadline"),
+    (deadline_without_ttl, "the indexed lease 9 is missing"),
+    (wrong_ttl_count, "keys with a TTL, not 77"),
     (future_lease, "deadline (1099511627776) must be at most"),
     (key_without_its_lease, "lease 5, but is missing from that lease's list"),
     (lease_of_another_key, "lease 5 lists a key as attached, but"),
