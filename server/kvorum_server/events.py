@@ -33,6 +33,10 @@ class Ticked:
     """The size of the log segments that are retained for lagging followers."""
     sync_ticks: int = 0
     """See ``LogWriter.sync_ticks``."""
+    unused_bytes: int = 0
+    """The free disk space including the part that is reserved for compactions."""
+    flush_is_blocked: bool = False
+    """Whether a flush of the engine is waiting for disk space."""
 
 
 @dataclass(slots=True)
@@ -247,22 +251,21 @@ class StateCheckRequested:
 
 
 @dataclass(frozen=True, slots=True)
-class CleanupRequested:
-    """An event that makes the node delete the next batch of compacted key revisions immediately,
-    instead of at its usual pace.
-    """
+class ReclaimRequested:
+    """An operator requests the deletion of compacted history. See ``Effects.reclaimed``."""
+
+    number: int
+    revisions: dict[GroupId, int]
+    """The compaction that each replica must apply first."""
+    rewrites: bool = True
+    """Whether to return the space to the file system too."""
 
 
 @dataclass(frozen=True, slots=True)
-class DiscardRequested:
-    """An operator requests the space of the stranded replicas of `groups` (see ``stranded``)."""
+class Rewritten:
+    """The rewrite of the engine's files has ended. It is incomplete if the disk was too full."""
 
-    groups: tuple[GroupId, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class CheckpointRequested:
-    """An operator requests a checkpoint, which flushes the state to disk and truncates the log."""
+    is_complete: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -291,9 +294,8 @@ Event = (
     | JoinRequested
     | TransferRequested
     | StateCheckRequested
-    | CleanupRequested
-    | DiscardRequested
-    | CheckpointRequested
+    | ReclaimRequested
+    | Rewritten
     | Stopping
 )
 
@@ -447,6 +449,10 @@ class Effects:
         The node must run the flush in a thread, and then pass a ``Flushed`` event with this id to
         the ``ReplicaManager``.
         """
+        self.rewrite = False
+        """Whether to rewrite the engine's files in a thread, and then post ``Rewritten``."""
+        self.reclaimed: tuple[tuple[int, str], ...] = ()
+        """The number and the error message, if any, of each finished ``ReclaimRequested``."""
         self.reads: list[DiskRead] = []
         self.log_reads: list[LogRead] = []
         self.retain_after: dict[GroupId, int] | None = None

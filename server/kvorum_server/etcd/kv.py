@@ -176,7 +176,7 @@ class KvService:
         keyspace = context.keyspace
         keyspace.compacted_revision = max(keyspace.compacted_revision, request.revision)
         revisions = {keyspace.group: request.revision}
-        if request.physical and (error := await self._reclaims.delete_history(revisions)):
+        if request.physical and (error := await self._reclaims.reclaim(revisions, rewrites=False)):
             raise EtcdError(kvorum_failure(Status.UNAVAILABLE, error))
         return etcd.CompactionResponse(header=context.header(result.revision))
 

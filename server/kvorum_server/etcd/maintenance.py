@@ -107,7 +107,7 @@ class MaintenanceService:
     def _active_alarms(self, group: GroupId) -> list[etcd.AlarmType]:
         manager, alarms = self._node.manager, []
         replica = manager.replicas.get(group)
-        is_full = manager.disk_full or manager.quota.is_exceeded
+        is_full = manager.disk_full or manager.space.is_over_quota
         if is_full or (replica is not None and replica.quorum_is_full()):
             alarms.append(etcd.NOSPACE)
         if replica is not None and replica.is_leader:

@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.origin import ORIGIN
-from kvorum_server.multigroup.storage_quota import QUOTA_EXCEEDED
+from kvorum_server.multigroup.space import QUOTA_EXCEEDED
 
 T = TypeVar("T")
 

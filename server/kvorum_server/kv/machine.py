@@ -44,9 +44,9 @@ from kvorum_proto.wire.tokens import TokenRange
 from kvorum_proto.wire.transaction_ids import TICKET_BYTES
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.admission import Admission
-from kvorum_server.kv.commands.delete_pacing import DeletePacing
 from kvorum_server.kv.commands.locks import LockTable, locked, yielded
 from kvorum_server.kv.commands.operations import Operations, check_revision, compacted
+from kvorum_server.kv.commands.space_admission import DeletePacing
 from kvorum_server.kv.commands.sweep import DELETE_STEP_BYTES, Sweep, sweep_keys_max
 from kvorum_server.kv.commands.txn import TxnExecution
 from kvorum_server.kv.prefetch import Prefetcher

@@ -17,10 +17,7 @@ from kvorum_server.events import (
     BackpressureOff,
     BackpressureOn,
     Bootstrapped,
-    CheckpointRequested,
-    CleanupRequested,
     CommitReported,
-    DiscardRequested,
     Disconnected,
     Effects,
     EntriesRead,
@@ -32,6 +29,8 @@ from kvorum_server.events import (
     Proposed,
     Queried,
     Received,
+    ReclaimRequested,
+    Rewritten,
     RowsRead,
     StateCheckRequested,
     Stopping,
@@ -46,13 +45,12 @@ from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.group_requests import GroupRequests
-from kvorum_server.multigroup.history_cleanup import HistoryCleanup
 from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
 from kvorum_server.multigroup.membership import MembershipManager, SecretSource
 from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
+from kvorum_server.multigroup.reclaim import Reclaims
 from kvorum_server.multigroup.replica_registry import ReplicaRegistry
-from kvorum_server.multigroup.storage_quota import StorageQuota
-from kvorum_server.multigroup.stranded import discard_state
+from kvorum_server.multigroup.space import DiskSpace
 from kvorum_server.multigroup.tick_skipper import TickSkipper
 from kvorum_server.multigroup.watch_manager import WatchManager
 from kvorum_server.multigroup.writes import Writes
@@ -61,7 +59,6 @@ from kvorum_server.replica.batching import error_result
 from kvorum_server.replica.outbox import Outbox, TurnBudget
 from kvorum_server.replica.replica import Replica
 from kvorum_server.replica.requests import NODES
-from kvorum_server.storage.disk_space import resume_bytes
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import BootstrapRecord
@@ -102,7 +99,7 @@ class ReplicaManager:
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
         """Whether the cluster's initial settings are durable, so that they may be sent to peers."""
-        self.disk_full = self.stopping = self._engine_is_behind = self._retention_is_stale = False
+        self.stopping = self._retention_is_stale = False
         self.peers: set[NodeId] = set()
         self.fitness = Fitness(config, self.peers)
         self._plaintext_peers = PlaintextPeers()
@@ -148,9 +145,9 @@ class ReplicaManager:
         )
         self._watches = WatchManager(config, self.replicas, self.access)
         self._writes = Writes()
-        self.quota = StorageQuota(config, engine)
-        self.cleanup = HistoryCleanup(self.replicas)
         self.checkpoints = Checkpoints(config, self.replicas)
+        self.space = DiskSpace(config, engine, self.replicas, self.checkpoints)
+        self._reclaims = Reclaims(config, self.space, self._activate)
         self._skipper = TickSkipper(
             config, self._replicas, self._membership, self._group_requests, self._writes
         )
@@ -252,6 +249,8 @@ class ReplicaManager:
             replica.at(now)
         for envelope in self._group_requests.take_own():
             self._receive(self.identity, envelope, outbox)
+        if self._reclaims.has_work:
+            self._reclaims.clean()
         for event in events:
             self._handle(event, outbox)
         active = self._active.values()
@@ -284,7 +283,12 @@ class ReplicaManager:
         """Whether this node has pending work. If so, call :meth:`turn` to process it, even if no
         new events have arrived.
         """
-        return bool(self._active) or self._watches.has_work or self._group_requests.has_work
+        return (
+            bool(self._active)
+            or self._watches.has_work
+            or self._group_requests.has_work
+            or self._reclaims.has_work
+        )
 
     @property
     def skippable_ticks(self) -> int:
@@ -326,7 +330,7 @@ class ReplicaManager:
                 must_delay_apply = leaving or self._must_delay_apply(replica)
                 # While the storage engine has too many unflushed rows, a follower applies nothing.
                 # A leader keeps applying, and rejects new client requests instead.
-                if self._engine_is_behind and not replica.is_leader:
+                if self.space.status.engine_is_behind and not replica.is_leader:
                     continue
                 if not must_delay_apply or not replica.postpone_backlog():
                     replica.apply(outbox)
@@ -335,7 +339,7 @@ class ReplicaManager:
 
     def _must_delay_apply(self, replica: Replica) -> bool:
         awaits_sync = bool(self._writes) and not replica.requests.reads.waiting
-        return (awaits_sync or self._engine_is_behind) and not replica.is_leader
+        return (awaits_sync or self.space.status.engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
         """Mark `replica` as having pending work, and return it. Only marked replicas are visited
@@ -427,14 +431,11 @@ class ReplicaManager:
                     self._activate(self.replicas[event.group]).requests.abandon(event, outbox)
             case TransferRequested():
                 self._transfer(event.group, event.target)
-            case CleanupRequested():
-                self.cleanup.advance()
-            case DiscardRequested():
-                for replica in self._activate_all():
-                    if replica.group in event.groups:
-                        discard_state(replica, self._overlay.engine, outbox)
-            case CheckpointRequested():
-                self.checkpoints.request()
+            case ReclaimRequested():
+                self._reclaims.request(event)
+                self._skipper.stay_awake()
+            case Rewritten():
+                self._reclaims.rewritten(event.is_complete)
             case StateCheckRequested():
                 for replica in self._activate_all():
                     replica.state_check.request()
@@ -553,9 +554,11 @@ class ReplicaManager:
         effects = Effects()
         effects.append = self._writes.begin(outbox)
         written_bytes = self.checkpoints.count(outbox.records)
-        if self.cleanup.garbage_bytes:
-            self.cleanup.count_written(written_bytes)
+        if self.space.garbage_bytes:
+            self.space.count_written(written_bytes)
         effects.flush = self.checkpoints.begin()
+        if self._reclaims.has_work:
+            self._reclaims.emit(effects)
         outbox.into(effects)
         if self._retention_is_stale:
             self._retention_is_stale = False
@@ -570,18 +573,8 @@ class ReplicaManager:
     # --- Ticks, disk space, leadership ---
 
     def _tick(self, tick: Ticked, outbox: Outbox) -> None:
-        self._engine_is_behind, free_bytes = tick.engine_is_behind, tick.free_bytes
-        reserve = self.config.disk_reserve_bytes
-        resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
-        if free_bytes < max(1, reserve):
-            self.disk_full = True
-        elif free_bytes >= resume:
-            self.disk_full = False
-        # Retained segments use at most half of the space that would be spare without them.
-        retention_bytes = min(self.config.log_retention_bytes, max(0, free_bytes - resume))
+        space = self.space.measure(self._now, tick)
         self._retention_is_stale = True
-        if self.quota.check(self._now):
-            self.checkpoints.after_flush(lambda _: None)
         self._replicas.ticks += 1
         self.access.tick(self._now)
         self._update_fitness(tick.sync_ticks, outbox)
@@ -592,28 +585,23 @@ class ReplicaManager:
         self._skipper.reset()
         for replica in self.replicas.values():
             replica.transfers.sharers = sending
-            replica.transfers.engine_is_behind = tick.engine_is_behind
-            replica.transfers.retains_too_much = tick.retained_bytes > retention_bytes
             replica.requests.stopping = self.stopping
             # Followers authorize reads with their own catalog, so it must not lag by a tick.
             is_catalog = replica.group == CATALOG_GROUP
             replica.consensus.watched = is_catalog or self._watches.is_watched(replica.group)
-            replica.free_bytes, replica.resume_bytes = free_bytes, resume
-            replica.quota_rejection = self.quota.rejection
             replica.consensus.advance_to(ticks - 1)
-            if replica.tick(self._now, self.disk_full, self.peers, outbox):
+            if replica.tick(self._now, space, self.peers, outbox):
                 self._activate(replica)
             else:
                 self._skipper.check(replica)
             if replica.is_leader:
                 self._group_requests.run_deferred_requests(replica, outbox)
-            if self.disk_full:
+            if space.is_full:
                 leave_full_disk(self._activate(replica), self.fitness.fit_peers)
                 leave_full_disk(replica, self.fitness.working_peers)
-        if self.cleanup.advance():
+        has_history = self.space.maintain()
+        if self._reclaims.tick(self._now, tick, outbox) or has_history:
             self._skipper.stay_awake()
-        is_paused = self.cleanup.pace_deletes(min(free_bytes, reserve))
-        self.checkpoints.check_logs(disk_full=self.disk_full, deletes_are_paused=is_paused)
         if self.stopping:
             self._hand_over()
         else:
@@ -692,6 +680,11 @@ class ReplicaManager:
         if replica is None or group == CATALOG_GROUP or replica.consensus.rebuilding:
             return None
         return GroupView(group, replica.space, self._overlay.engine.bulk_snapshot())
+
+    @property
+    def disk_full(self) -> bool:
+        """Whether this node's disk was full at the last tick."""
+        return self.space.status.is_full
 
     @property
     def was_removed(self) -> bool:

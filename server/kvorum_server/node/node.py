@@ -110,7 +110,6 @@ class Node:
         self._health_at = self._directory_at = 0.0
         self._revoked: object = None
         self._plaintext_alarm: str | None = None
-        self._was_over_quota = False
 
     # --- Startup ---
 
@@ -158,7 +157,7 @@ class Node:
             )
             self._peers.streams = self.core.peers
             resources.callback(self._stop_ticking)
-            self._start_reclaim_service(resources, opened, engine)
+            self._reclaims = ReclaimService(self.core)
             server = await self._serve(resources)
             if self.config.discovery_srv and not is_lost:
                 resources.callback(self._start_search().cancel)
@@ -202,6 +201,7 @@ class Node:
         resources.callback(self._close_engine, engine)
         engine.guard_writes(opened.disk.free_bytes)
         self._flush_if_it_fits = engine.flush_if_it_fits
+        self._rewrite_files = partial(engine.compact, opened.disk.free_bytes)
         self._directory_monitor = DirectoryMonitor(self.config.data)
         if opened.damage is not None:
             self._log.error(
@@ -277,19 +277,6 @@ class Node:
         self._warn_about_performance()
         self._log.info("serving", address=self.config.listen, identity=f"{manager.identity:016x}")
         return server
-
-    def _start_reclaim_service(
-        self, resources: contextlib.ExitStack, opened: OpenLog, engine: RocksEngine
-    ) -> None:
-        self._reclaims = ReclaimService(
-            manager=self.core.manager,
-            engine=engine,
-            post=self.core.post,
-            free_bytes=opened.disk.free_bytes,
-            log_bytes=lambda: opened.log.disk_bytes,
-            fail=self._fail,
-        )
-        resources.callback(self._reclaims.close)
 
     def _make_handlers(self, guard: CallGuard, logins: Logins) -> dict[str, Handler]:
         core, manager = self.core, self.core.manager
@@ -589,16 +576,6 @@ class Node:
         if alarm and not self._plaintext_alarm:
             self._log.warning("plaintext accepted", reason=alarm)
         self._plaintext_alarm = alarm
-        self._check_quota()
-        self._reclaims.start_if_due()
-
-    def _check_quota(self) -> None:
-        quota = self.core.manager.quota
-        if quota.is_exceeded and not self._was_over_quota:
-            self._log.error("storage quota exceeded", reason=quota.rejection)
-        elif self._was_over_quota and not quota.is_exceeded:
-            self._log.info("below storage quota")
-        self._was_over_quota = quota.is_exceeded
 
     def sync(self, done: Callable[[], None]) -> None:
         """Sync the write-ahead log to disk in a background thread, then call `done()`."""
@@ -610,18 +587,21 @@ class Node:
         self.core.wal.sync()
         self._instruments.syncs.observe(time.perf_counter() - begun_at)
 
-    def flush(self, done: Callable[[], None]) -> None:
-        """Flush the storage engine to disk in a background thread, then call `done()`."""
-        flushed: list[bool] = []
+    def flush(self, done: Callable[[bool], None]) -> None:
+        """See ``Driver``."""
+        fits: list[bool] = []
+        self._flush_worker.submit(
+            lambda: fits.append(self._flush_if_it_fits()), lambda: done(fits[0])
+        )
 
-        def finish() -> None:
-            if flushed[0]:
-                done()
-            else:  # rows that do not fit on the disk arrived before the thread started
-                retry = partial(self.flush, done)
-                self._loop.call_later(self.config.tick_ms / 1000, self._guard, retry)
+    def rewrite(self, done: Callable[[bool], None]) -> None:
+        """See ``Driver``. Closing the engine stops the thread."""
 
-        self._flush_worker.submit(lambda: flushed.append(self._flush_if_it_fits()), finish)
+        async def run() -> None:
+            done(await asyncio.to_thread(self._rewrite_files))
+
+        self._rewrite = self._loop.create_task(run())
+        self._rewrite.add_done_callback(self._task_ended)
 
     def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
         """Read the rows `keys` in background threads, then call `done` with them."""

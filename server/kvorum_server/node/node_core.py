@@ -9,6 +9,7 @@ virtual ones. Any exception from a method stops the node.
 """
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Protocol
 
 from kvorum_proto.kv_pb2 import ServerHello
@@ -23,6 +24,8 @@ from kvorum_server.events import (
     Effects,
     Event,
     Flushed,
+    ReclaimRequested,
+    Rewritten,
     RowsRead,
     Stopping,
     Ticked,
@@ -90,8 +93,12 @@ class Driver(Protocol):
         """Make the log durable, then call `done`."""
         ...
 
-    def flush(self, done: Callable[[], None]) -> None:
-        """Write the storage engine's in-memory data durably to disk, then call `done`."""
+    def flush(self, done: Callable[[bool], None]) -> None:
+        """Flush the engine if the rows fit on the disk, then call `done` with whether they did."""
+        ...
+
+    def rewrite(self, done: Callable[[bool], None]) -> None:
+        """Rewrite the engine's files without deleted rows, then call `done` as ``flush`` does."""
         ...
 
     def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
@@ -146,13 +153,14 @@ class NodeCore:
         self._ticks, self._checked_at, self._wakes_at = 1, -1, 0.0
         """The next tick, the last tick that ran the periodic checks, and when the timer fires."""
         self._turn_is_due = self._hello_is_stale = self._has_announced = self._has_warned = False
-        self._rival = ""
+        self._rival, self._was_over_quota = "", False
         self._sent_log_end = Position(0, 0)
         self.free_bytes = 0
         """Free disk space at the last check."""
         self._usable_bytes = self._volume_bytes = 0
         self._flush: int | None = None
         """The id of the storage engine flush that is waiting for free disk space, or None."""
+        self._reclaims: dict[int, Callable[[str], None]] = {}
         self._hello = HelloCache(manager, config.name, config.request_bytes_max)
         self.log_writer = LogWriter(
             wal=wal,
@@ -204,6 +212,14 @@ class NodeCore:
     def hello(self) -> ServerHello:
         """Return the node and cluster information that a client receives when it connects."""
         return self._hello.hello
+
+    def reclaim(
+        self, revisions: dict[int, int], done: Callable[[str], None], *, rewrites: bool = True
+    ) -> None:
+        """Post a ``ReclaimRequested``, and call `done` with its error message or "" at the end."""
+        number = max(self._reclaims, default=0) + 1
+        self._reclaims[number] = done
+        self.post(ReclaimRequested(number, revisions, rewrites))
 
     # --- Turns ---
 
@@ -258,6 +274,11 @@ class NodeCore:
             yield "a flush starts"
             self._flush = effects.flush
             self._flush_if_it_fits()
+        if effects.rewrite:
+            yield "a rewrite starts"
+            self._driver.rewrite(self._rewritten)
+        for number, error in effects.reclaimed:
+            self._reclaims.pop(number)(error)
         for read in effects.reads:
             self._read(read)
         if effects.log_reads:
@@ -283,7 +304,16 @@ class NodeCore:
         number = self._flush
         if number is not None and self.engine.can_flush(self._disk.free_bytes()):
             self._flush = None
-            self._driver.flush(lambda: self.post(Flushed(number)))
+            self._driver.flush(partial(self._flushed, number))
+
+    def _flushed(self, number: int, did_fit: bool) -> None:
+        if did_fit:
+            self.post(Flushed(number))
+        else:  # more rows arrived before the thread started; the next tick retries
+            self._flush = number
+
+    def _rewritten(self, is_complete: bool) -> None:
+        self.post(Rewritten(is_complete))
 
     # --- Ticks ---
 
@@ -326,10 +356,16 @@ class NodeCore:
         counts = self.tick_clock.tick(now)
         self._run_periodic_checks(now)
         if counts:
-            free_bytes = self._usable_bytes if self.log_writer.has_reserve else 0
-            is_behind, retained_bytes = self.sessions.engine_is_behind, self.wal.retained.size_bytes
-            sync_ticks = self.log_writer.sync_ticks
-            self.post(Ticked(free_bytes, is_behind, self._volume_bytes, retained_bytes, sync_ticks))
+            tick = Ticked(
+                free_bytes=self._usable_bytes if self.log_writer.has_reserve else 0,
+                engine_is_behind=self.sessions.engine_is_behind,
+                volume_bytes=self._volume_bytes,
+                retained_bytes=self.wal.retained.size_bytes,
+                sync_ticks=self.log_writer.sync_ticks,
+                unused_bytes=self.free_bytes,
+                flush_is_blocked=self._flush is not None,
+            )
+            self.post(tick)
         else:
             self._log.warning("stood still", seconds=round(self.tick_clock.lag_seconds, 3))
         self._wake_when_due()
@@ -347,6 +383,7 @@ class NodeCore:
         self._check_disk()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()
+            self._log_quota()
             self._leaderless.check(now)
             if self._sent_log_end != self.wal.durable_end:
                 self._sent_log_end = self.wal.durable_end
@@ -372,6 +409,14 @@ class NodeCore:
             self.peers.announce()
         self._checked_at = self._ticks
         self._ticks += 1
+
+    def _log_quota(self) -> None:
+        space = self.manager.space
+        if space.is_over_quota and not self._was_over_quota:
+            self._log.error("storage quota exceeded", reason=space.status.quota_rejection or "")
+        elif self._was_over_quota and not space.is_over_quota:
+            self._log.info("below storage quota")
+        self._was_over_quota = space.is_over_quota
 
     def _check_disk(self) -> None:
         is_short = self._usable_bytes < SHORTAGE_BYTES

@@ -94,7 +94,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
 def _add_storage_quota(status: StatusResponse, node: "Node") -> None:
     status.storage_quota_bytes = node.config.storage_quota_bytes
     status.storage_used_bytes = node.core.engine.data_size().file_bytes
-    status.storage_quota_exceeded = node.core.manager.quota.is_exceeded
+    status.storage_quota_exceeded = node.core.manager.space.is_over_quota
 
 
 def _add_security(status: StatusResponse, node: "Node") -> None:
@@ -188,8 +188,8 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     catalog = manager.directory.catalog
     if manager.access.rejects_all and catalog is not None and catalog.accounts.enabled:
         found.append(STALE_ACCOUNTS)
-    if manager.quota.rejection is not None:
-        found.append(manager.quota.rejection)
+    if rejection := manager.space.status.quota_rejection:
+        found.append(rejection)
     if manager.bootstrap is None:
         found.append(
             "waiting to be added with `kvorum member add`"

@@ -16,6 +16,7 @@ from kvorum_server.events import Transition
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.timing import LogTimings
 from kvorum_server.state_machine import StateMachine
+from kvorum_server.storage.disk_space import SpaceStatus
 from kvorum_server.types import (
     CATALOG_GROUP,
     Configuration,
@@ -60,11 +61,9 @@ class ReplicaBase:
         self.applied = (status.applied_index, status.applied_term)
         self._commit_at_start = consensus.commit
         self.log_timings = LogTimings()
-        self.disk_full = False
+        self.disk_space = SpaceStatus()
         self.is_outpaced = False
         """Whether other replicas apply entries sooner, because this node's disk stays slow."""
-        self.free_bytes = self.resume_bytes = 0
-        self.quota_rejection: str | None = None
         self._sender_nodes: dict[ReplicaId, NodeId] = {}
         self._now = 0
 
@@ -137,6 +136,11 @@ class ReplicaBase:
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
 
+    @property
+    def disk_full(self) -> bool:
+        """Whether this node's disk was full at the last tick."""
+        return self.disk_space.is_full
+
     def quorum_is_full(self) -> bool:
         """Return whether this node's disk is full, or too few replicas have free disk space to form
         a quorum. Always return False for group 0, which stores the cluster's metadata.
@@ -152,13 +156,14 @@ class ReplicaBase:
         catalog is exempt from both.
         """
         if not self.quorum_is_full():
-            return None if self.group == CATALOG_GROUP else self.quota_rejection
+            return None if self.group == CATALOG_GROUP else self.disk_space.quota_rejection
+        free_bytes, resume_bytes = self.disk_space.free_bytes, self.disk_space.resume_bytes
         needed = (
-            f"writes resume when {self.resume_bytes:,} bytes are free; delete keys or compact, or "
+            f"writes resume when {resume_bytes:,} bytes are free; delete keys or compact, or "
             "add disk space"
         )
         if self.disk_full:
-            return f"the disk of the leader has {self.free_bytes:,} bytes for new data; {needed}"
+            return f"the disk of the leader has {free_bytes:,} bytes for new data; {needed}"
         status = self.consensus.status()
         full, count = len(status.full_replicas), len(status.configuration.members)
         return f"the disks of {full} of its {count} replicas are full; {needed}"

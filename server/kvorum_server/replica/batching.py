@@ -44,35 +44,10 @@ from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.admission import check_command_lengths
 from kvorum_server.kv.commands.locks import locked
+from kvorum_server.kv.commands.space_admission import needs_space
 from kvorum_server.kv.commands.sweep import OLD_BYTES_MAX
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.rows import is_single_key
-
-QUEUE_PREFIX = b"\x00queue\x00"
-JOB_TXNS = (["lease_grant", "put"], ["put", "delete", "increment", "range"])
-"""The operations with which the client library joins a queue and claims a job."""
-
-FREEING_COMMANDS = frozenset(
-    {
-        "delete",
-        "delete_range",
-        "compact",
-        "session_open",
-        "session_close",
-        "lease_revoke",
-        "lease_keep_alive",
-        "recover",
-        "pre_commit",
-        "confirm",
-        "drop",
-        "finish",
-        "settle",
-        "forget",
-    }
-)
-"""The commands that are accepted on a full disk: they free space, renew leases, end transactions,
-or manage the sessions that a client needs to delete keys.
-"""
 
 NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup", "renew_tokens"})
 """Internal commands that only other nodes may send."""
@@ -163,8 +138,7 @@ def admit(
 
     Args:
         ids: The request id of each command.
-        disk_full_reason: If set, only ``FREEING_COMMANDS`` and transactions that store nothing are
-            accepted. Other commands are rejected with this message.
+        disk_full_reason: If set, commands that need space are rejected with this message.
         level: The cluster's feature level (the version of its data formats). It determines which
             newer features, such as request ids, the commands may use.
         from_node: Whether the sender is another node instead of a client.
@@ -211,7 +185,7 @@ def admit(
             rejections.setdefault(position, Result(error=error).SerializeToString())
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             rejections.setdefault(position, opened)  # the result is returned without a log entry
-        elif disk_full_reason and not _needs_no_space(submission, is_quota_only):
+        elif disk_full_reason and needs_space(submission, is_quota_only):
             rejections.setdefault(position, error_result(DISK_FULL, disk_full_reason))
     if not rejections:
         return Admitted(submissions, list(ids), commands)
@@ -238,45 +212,6 @@ def _reject_unknown_fields(commands: bytes) -> dict[int, bytes]:
     )
     submissions = CommandBatch.FromString(commands).submissions
     return {index: error for index, one in enumerate(submissions) if _has_unknown_fields(one)}
-
-
-def _needs_no_space(submission: Submission, is_quota_only: bool) -> bool:
-    command = submission.WhichOneof("command")
-    if command in ("prepare", "decide"):
-        # This includes aborts and the locks of a backup, which have no writes.
-        part = submission.prepare.part if command == "prepare" else submission.decide.part
-        return all(write.HasField("delete") for write in part.writes)
-    if command == "txn":
-        return _stores_nothing(submission.txn) or (is_quota_only and _takes_job(submission.txn))
-    return command in FREEING_COMMANDS
-
-
-def _takes_job(txn: Txn) -> bool:
-    """Return whether `txn` registers the consumer of a queue or claims a job.
-
-    Such a txn puts one empty key with a lease. Without it, a queue could not be drained.
-    """
-    kinds = [operation.WhichOneof("operation") for operation in txn.success]
-    if txn.failure or kinds not in JOB_TXNS:
-        return False
-    put = txn.success[kinds.index("put")].put
-    counters = [one.increment.key for one in txn.success if one.HasField("increment")]
-    is_in_queue = all(key.startswith(QUEUE_PREFIX) for key in [put.key, *counters])
-    return is_in_queue and put.lease != 0 and not put.value
-
-
-def _stores_nothing(txn: Txn) -> bool:
-    """Return whether `txn` adds no data: every operation in both branches either reads data or
-    frees storage space. Kubernetes, for example, deletes every object with such a transaction.
-    """
-    for operation in (*txn.success, *txn.failure):
-        kind = operation.WhichOneof("operation")
-        if kind == "txn":
-            if not _stores_nothing(operation.txn):
-                return False
-        elif kind != "range" and kind not in FREEING_COMMANDS:
-            return False
-    return True
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:

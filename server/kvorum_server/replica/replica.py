@@ -30,6 +30,7 @@ from kvorum_server.replica.requests import Requests
 from kvorum_server.replica.snapshot_transfers import SnapshotTransfers
 from kvorum_server.replica.state_check import StateCheck
 from kvorum_server.state_machine import RunningPrefetch, StateMachine, UnknownLevel
+from kvorum_server.storage.disk_space import SpaceStatus
 from kvorum_server.storage.record import (
     EntriesAppended,
     HardStateChanged,
@@ -144,11 +145,11 @@ class Replica(ReplicaBase):
 
     # --- Time ---
 
-    def tick(self, now: int, disk_full: bool, peers: Collection[NodeId], outbox: Outbox) -> bool:
+    def tick(self, now: int, disk: SpaceStatus, peers: Collection[NodeId], outbox: Outbox) -> bool:
         """Run this replica's periodic work for one timer tick, such as heartbeats, timeouts and
         lease expiry. Return whether the replica has work to process afterwards.
         """
-        self.disk_full = self.consensus.disk_full = disk_full
+        self.disk_space, self.consensus.disk_full = disk, disk.is_full
         if self.is_leader:
             self.at(now)  # heartbeats must carry the current log time
         self._backlog_is_due = self.has_backlog

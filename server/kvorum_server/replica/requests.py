@@ -158,7 +158,7 @@ class Requests:
             level=level,
             log_time=replica.log_time,
             from_node=from_node,
-            is_quota_only=replica.quota_rejection is not None and not replica.quorum_is_full(),
+            is_quota_only=bool(replica.disk_space.quota_rejection) and not replica.quorum_is_full(),
             authorizer=authorizer,
         )
         if proposed.urgent:

@@ -71,10 +71,6 @@ class SnapshotTransfers:
         self._request_ticks = 0
         self.sharers = 1
         """The number of groups on this node that are sending snapshots."""
-        self.engine_is_behind = False
-        """Whether the storage engine has too many rows that await a flush or a compaction."""
-        self.retains_too_much = False
-        """Whether the node's retained log segments exceed their budget."""
         self._budget = 0
         """Bytes that may be sent before the next tick. Negative if a chunk exceeded the budget."""
         self.receiver: SnapshotReceiver | None = None
@@ -269,7 +265,10 @@ class SnapshotTransfers:
             self.abandon()
             receiver = SnapshotReceiver(source=source, chunk=chunk, space=self._new_space())
             self.receiver = receiver
-        elif self.engine_is_behind and receiver.idle_ticks < self._throttled_chunk_ticks:
+        elif (
+            self._replica.disk_space.engine_is_behind
+            and receiver.idle_ticks < self._throttled_chunk_ticks
+        ):
             # Unflushed rows stay in memory. The sender resends the ignored chunk, and accepting an
             # occasional one prevents a timeout.
             return
@@ -359,7 +358,7 @@ class SnapshotTransfers:
                 self.catch_ups.snapshot_continues(target, sender.timeout_ticks)
                 if not sender.tick():
                     self._give_up(target)
-        self.catch_ups.tick(is_over_budget=self.retains_too_much)
+        self.catch_ups.tick(is_over_budget=self._replica.disk_space.retains_too_much)
         receiver = self.receiver
         if receiver is not None and not receiver.tick(self._config.snapshot_timeout_ticks):
             self.abandon()

@@ -10,6 +10,23 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
+from typing import NamedTuple
+
+
+class SpaceStatus(NamedTuple):
+    """A node's disk space at the last tick, as published by ``multigroup/space.py``."""
+
+    is_full: bool = False
+    free_bytes: int = 0
+    """The space for new data."""
+    resume_bytes: int = 0
+    """The value of ``free_bytes`` at which a full disk accepts writes again."""
+    quota_rejection: str | None = None
+    """The error message for writes that add data, or None while the quota permits them."""
+    retains_too_much: bool = False
+    """Whether the retained log segments exceed their budget."""
+    engine_is_behind: bool = False
+    """Whether the engine has too many rows that await a flush or a compaction."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ and never one that was written before the last completed ``flush``. The node res
 changes by replaying the write-ahead log.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -140,6 +140,10 @@ class Engine(Protocol):
 
     def drop(self, space: int) -> None:
         """Delete all rows of one replica. `space` is the number of that replica's key prefix."""
+        ...
+
+    def take_dropped_bytes(self, live_spaces: Collection[int]) -> int:
+        """Estimate the size in the files of the spaces that were dropped since the last call."""
         ...
 
     def spaces(self) -> list[int]:

@@ -5,7 +5,7 @@ crash behaviour on top.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from weakref import WeakSet
 
 from kvorum_server.storage.engine import SPACE_BYTES, DataSize, EngineStats, space_prefix
@@ -129,6 +129,10 @@ class MemoryEngine:
         """Delete one replica's rows: those whose keys start with the 4-byte integer `space`."""
         start, end = space_prefix(space), space_prefix(space + 1)
         self.write(dict.fromkeys(key for key, _ in self.scan(start, end)))
+
+    def take_dropped_bytes(self, live_spaces: Collection[int]) -> int:
+        """Return 0, because this engine has no files."""
+        return 0
 
     def spaces(self) -> list[int]:
         """Return the numbers of the key prefixes that have rows, in ascending order. Each replica

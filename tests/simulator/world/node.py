@@ -512,13 +512,13 @@ class Node:
 
         self._after_disk(self.world.options.sync_mean, finish, self.sync_delay)
 
-    def flush(self, done: Callable[[], None]) -> None:
+    def flush(self, done: Callable[[bool], None]) -> None:
         """See ``Driver``."""
         flush_position = self.engine.start_flush()
 
         def finish() -> None:
             self.engine.finish_flush(flush_position)
-            done()
+            done(True)
 
         self._after_disk(self.world.options.flush_mean, finish)
 

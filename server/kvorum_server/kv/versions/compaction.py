@@ -108,7 +108,7 @@ class Cleaner:
         self._cleared_revision = 0
         self._copied_bytes = self._copied_for = 0
         self.freed_bytes = 0
-        """The approximate size of the deleted rows. ``HistoryCleanup`` resets it."""
+        """The approximate size of the deleted rows. ``DiskSpace`` resets it."""
         self.copy_bytes_max = 0
         """The limit on the values copied out of events per compaction, or 0. At the limit, the
         cleanup waits for the next compaction.

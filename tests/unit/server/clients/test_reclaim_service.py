@@ -8,8 +8,9 @@ import pytest
 
 from kvorum import AsyncClient, Unavailable
 from kvorum_proto import etcd_pb2 as pb
-from kvorum_server.clients import reclaim_service
+from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.config import KIB, MIB
+from kvorum_server.multigroup.reclaim import NO_SPACE
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from tests.kit.local_etcd_api import LocalEtcdApi, failure, serving
 
@@ -64,18 +65,19 @@ async def test_physical_compaction_deletes_rows_and_defragment_shrinks_files(
 async def test_full_disk_is_reported_and_the_compaction_stands(tmp_path: Path) -> None:
     async with serving(tmp_path) as served:
         revision = await write_and_delete(served.kv)
-        served.node._reclaims._free_bytes = lambda: 0
+        served.node._rewrite_files = lambda: served.node.core.engine.compact(lambda: 0)
         with pytest.raises(Unavailable, match=r"was compacted.*n1: the disk has too little free"):
             await served.kv.compact(revision, reclaim=True)
         status, message = await failure(served.etcd.Defragment(pb.DefragmentRequest()))
-        assert (status, message) == ("RESOURCE_EXHAUSTED", f"kvorum: {reclaim_service.NO_SPACE}")
+        assert (status, message) == ("RESOURCE_EXHAUSTED", f"kvorum: {NO_SPACE}")
         assert served.node.core.manager.replicas[1].machine.status().compacted_revision == revision
 
 
-async def test_replica_that_lacks_the_compaction_is_reported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(reclaim_service, "CATCH_UP_SECONDS", 0.05)
+async def test_cancelled_request_does_not_disturb_the_next_one(tmp_path: Path) -> None:
     async with serving(tmp_path) as served:
-        error = await served.node._reclaims.reclaim({1: 1000})
-        assert "partition 1 did not apply the compaction" in error
+        service = ReclaimService(served.node.core)
+        cancelled = asyncio.ensure_future(service.reclaim({}))
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        assert await service.reclaim({}) == ""
+        await served.kv.put("k", "v")

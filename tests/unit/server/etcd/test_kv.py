@@ -338,7 +338,7 @@ async def test_txn_compacted_before_its_reads_are_complete_succeeds(tmp_path, mo
             revision = await served.kv.current_revision()
             await served.kv.compact(revision)
             for _ in range(3):
-                served.node.core.manager.cleanup.advance()
+                served.node.core.manager.space.clean()
             request = pb.RangeRequest(**ALL, revision=revision - 1)
             assert await failure(served.etcd.Range(request)) == as_reported(statuses.COMPACTED)
             physical = pb.CompactionRequest(revision=revision + 1, physical=True)

@@ -23,6 +23,7 @@ from kvorum_server.events import (
     Proposed,
     Queried,
     Received,
+    Rewritten,
     RowsRead,
     Served,
     Ticked,
@@ -92,7 +93,7 @@ class Machine:
         self.disk = SimulatedDisk(Random(1))
         self.engine = SimulatedEngine(Random(1))
         self.now = 1000
-        self.free_bytes = self.volume_bytes = PLENTY_BYTES
+        self.free_bytes = self.volume_bytes = self.unused_bytes = PLENTY_BYTES
         self.last_request = 0
         self.turns = 0
         self.served: list[Served] = []
@@ -123,6 +124,8 @@ class Machine:
         self.flushes: list[tuple[int, int]] = []
         self.reads: list[DiskRead] = []
         self.log_reads: list[LogRead] = []
+        self.must_rewrite = False
+        self.reclaimed: dict[int, str] = {}
         self.sent: list[tuple[NodeId, Envelope]] = []
         self.answers: dict[int, wire.Result] = {}
         self.transitions: list[Transition] = []
@@ -147,6 +150,8 @@ class Machine:
         for reply in effects.replies:
             results = map(wire.Result.FromString, reply.results)
             self.answers.update(zip(reply.ids, results, strict=True))
+        self.must_rewrite |= effects.rewrite
+        self.reclaimed.update(effects.reclaimed)
         self.reads += effects.reads
         self.log_reads += effects.log_reads
         if effects.retain_after is not None:
@@ -209,7 +214,13 @@ class Machine:
         for _ in range(count):
             self.now += self.config.tick_ms
             retained_bytes = self.wal.retained.size_bytes
-            if self.turn(Ticked(self.free_bytes, False, self.volume_bytes, retained_bytes)).again:
+            if self.must_rewrite:
+                self.must_rewrite = False
+                self.turn(Rewritten(is_complete=True))
+            tick = Ticked(
+                self.free_bytes, False, self.volume_bytes, retained_bytes, 0, self.unused_bytes
+            )
+            if self.turn(tick).again:
                 self.turn()
             self.settle()
 

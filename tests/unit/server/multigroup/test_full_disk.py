@@ -7,10 +7,9 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import DISK_FULL, Compact, Submission
 from kvorum_server.config import KIB
-from kvorum_server.events import DiscardRequested, Proposed
-from kvorum_server.kv.commands.delete_pacing import PAUSED
+from kvorum_server.events import Proposed
+from kvorum_server.kv.commands.space_admission import PAUSED
 from kvorum_server.multigroup.checkpoints import FULL_DISK_MS
-from kvorum_server.multigroup.stranded import STRANDED_MS
 from kvorum_server.node.status import alarms
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import AppendRequest, SnapshotChunk
@@ -28,7 +27,6 @@ from tests.unit.server.multigroup.manager_setup import (
     put,
     trio,
 )
-from tests.unit.server.multigroup.test_membership import add, join_machine, submit
 
 RESERVED = dataclasses.replace(CONFIG, disk_reserve_bytes=1000)
 
@@ -328,50 +326,3 @@ def test_partial_compaction_on_full_disk_limits_its_copies() -> None:
     run(machine, Submission(compact=Compact(revision=10)))
     machine.tick(10)
     assert history_bytes(machine) == 0
-
-
-@pytest.mark.parametrize("case", ["stranded", "up to date", "no leader"])
-def test_only_a_stranded_follower_discards_its_state(case: str) -> None:
-    cluster = trio(RESERVED)
-    leader, full, _ = cluster.machines
-    full.free_bytes = 0
-    cluster.tick(10)
-    if case != "up to date":
-        assert writes(cluster, leader, b"k")
-    if case == "no leader":
-        cluster.cut_off = {one.identity for one in cluster.machines if one is not full}
-    cluster.tick(2 * STRANDED_MS // RESERVED.tick_ms)
-    for machine in cluster.machines:
-        machine.turn(DiscardRequested((0, GROUP)))
-    cluster.settle()
-    emptied = [one for one in cluster.machines if one.replica.space not in one.engine.spaces()]
-    assert emptied == ([full] if case == "stranded" else [])
-    full.free_bytes, cluster.cut_off = PLENTY_BYTES, set()
-    cluster.tick(100)
-    assert full.value(b"k") == leader.value(b"k")
-
-
-def test_current_follower_with_slow_heartbeats_keeps_its_state() -> None:
-    cluster = trio(dataclasses.replace(RESERVED, tick_ms=400))
-    for machine in cluster.machines:
-        machine.free_bytes = 0
-    cluster.tick(20)
-    for _ in range(10):
-        cluster.tick()
-        for machine in cluster.machines:
-            machine.turn(DiscardRequested((GROUP,)))
-            assert not machine.replica.consensus.rebuilding
-
-
-def test_learner_without_a_leader_keeps_its_state() -> None:
-    cluster = trio(RESERVED)
-    submit(cluster, add("n4", learner=True))
-    learner = join_machine(cluster, 44, "n4")
-    assert writes(cluster, cluster.machines[0], b"k")
-    cluster.tick(100)
-    learner.free_bytes, cluster.cut_off = 0, {learner.identity}
-    learner.tick(2 * STRANDED_MS // RESERVED.tick_ms)
-    learner.turn(DiscardRequested((GROUP,)))
-    cluster.settle()
-    assert not learner.replica.consensus.rebuilding
-    assert learner.value(b"k") == b"v"

@@ -3,7 +3,10 @@
 import dataclasses
 
 from kvorum_proto import command_pb2 as wire
-from kvorum_server.multigroup.storage_quota import FLUSH_MS, StorageQuota
+from kvorum_server.config import Config
+from kvorum_server.events import Ticked
+from kvorum_server.multigroup.checkpoints import Checkpoints
+from kvorum_server.multigroup.space import FLUSH_MS, DiskSpace
 from kvorum_server.node.status import alarms
 from kvorum_server.storage.engine import DataSize
 from kvorum_server.storage.memory import MemoryEngine
@@ -29,6 +32,17 @@ class SizedEngine(MemoryEngine):
         return self.size
 
 
+def space_of(config: Config, engine: SizedEngine) -> DiskSpace:
+    return DiskSpace(config, engine, {}, Checkpoints(config, {}))
+
+
+def flushes(space: DiskSpace, now: int) -> bool:
+    """Measure the space, and return whether that requests a flush."""
+    space.checkpoints = Checkpoints(CONFIG, {})
+    space.measure(now, Ticked(1 << 40))
+    return space.checkpoints.begin() is not None
+
+
 def run(cluster: Trio, leader: Machine, command: wire.Submission) -> wire.Result:
     (request,) = leader.propose(command)
     cluster.tick(3)
@@ -49,30 +63,30 @@ def free(cluster: Trio, leader: Machine) -> None:
 
 def test_quota_is_exceeded_at_its_size_and_ends_below_95_percent() -> None:
     engine = SizedEngine()
-    quota, states = StorageQuota(LIMITED, engine), []
+    space, states = space_of(LIMITED, engine), []
     for file_bytes in (9_999, 10_000, 9_500, 9_499, 9_999):
         engine.size = DataSize(file_bytes, 0)
-        quota.check(0)
-        states.append(quota.is_exceeded)
+        flushes(space, 0)
+        states.append(space.is_over_quota)
     assert states == [False, True, True, False, False]
 
 
 def test_unflushed_rows_cause_a_flush_but_no_rejection() -> None:
     engine = SizedEngine()
-    quota = StorageQuota(LIMITED, engine)
+    space = space_of(LIMITED, engine)
     engine.size = DataSize(4_000, 5_999)
-    assert not quota.check(0)
+    assert not flushes(space, 0)
     engine.size = DataSize(4_000, 60_000)
-    assert [quota.check(now) for now in (0, FLUSH_MS - 1, FLUSH_MS)] == [True, False, True]
-    assert not quota.is_exceeded
+    assert [flushes(space, now) for now in (0, FLUSH_MS - 1, FLUSH_MS)] == [True, False, True]
+    assert not space.is_over_quota
 
 
 def test_quota_is_off_by_default() -> None:
     engine = SizedEngine()
     engine.size = DataSize(1 << 50, 1 << 30)
-    quota = StorageQuota(CONFIG, engine)
-    assert not quota.check(0)
-    assert not quota.is_exceeded
+    space = space_of(CONFIG, engine)
+    assert not flushes(space, 0)
+    assert not space.is_over_quota
 
 
 def test_exceeded_quota_rejects_growth_until_space_is_returned() -> None:
@@ -114,7 +128,7 @@ def test_follower_over_its_quota_keeps_replicating_and_rejects_as_leader() -> No
     cluster.elect(leader)
     cluster.tick(2)
     fill(cluster, leader)
-    assert limited.manager.quota.is_exceeded
+    assert limited.manager.space.is_over_quota
     assert run(cluster, leader, put(b"k")).HasField("put")
     assert limited.value(b"k") == b"v"
     cluster.cut_off = {leader.identity}
@@ -138,8 +152,8 @@ def test_follower_over_its_quota_installs_the_snapshot_that_frees_it() -> None:
     free(cluster, leader)
     for _ in range(20):
         run(cluster, leader, put(b"k"))
-    assert behind.manager.quota.is_exceeded
+    assert behind.manager.space.is_over_quota
     cluster.cut_off = set()
     cluster.tick(60)
     assert "snapshot installed" in {transition.name for transition in behind.transitions}
-    assert not behind.manager.quota.is_exceeded
+    assert not behind.manager.space.is_over_quota

@@ -1,5 +1,7 @@
 """Admission: only well-formed commands within their limits enter the log."""
 
+from itertools import permutations
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -15,8 +17,8 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.events import Proposed
+from kvorum_server.kv.commands.space_admission import FREEING_COMMANDS, QUEUE_PREFIX
 from kvorum_server.replica.batching import (
-    FREEING_COMMANDS,
     Admitted,
     Batcher,
     admit,
@@ -229,6 +231,38 @@ def test_full_disk_admits_aborts_and_transaction_parts_that_store_nothing(
     decide = wire.Decide(transaction=transaction, commit=bool(writes), part=part)
     admitted = admit_batch(encoded(Submission(decide=decide)), disk_full="there are 7 free bytes")
     assert codes(admitted) == expected
+
+
+def queue_put(**fields: object) -> wire.Operation:
+    return wire.Operation(put=wire.Put(**{"key": QUEUE_PREFIX + b"held", "lease": 5, **fields}))
+
+
+GRANT = wire.Operation(lease_grant=wire.LeaseGrant(lease=5, ttl_ms=10_000))
+COUNT = wire.Operation(increment=wire.Increment(key=QUEUE_PREFIX + b"count"))
+
+
+@pytest.mark.parametrize(
+    ("operations", "expected"),
+    [
+        ([GRANT, queue_put()], []),
+        ([queue_put(), COUNT, wire.Operation(delete=wire.Delete(key=b"a"))], []),
+        ([GRANT, queue_put(value=b"v")], [DISK_FULL]),
+        ([GRANT, queue_put(ignore_value=True)], [DISK_FULL]),
+        ([GRANT, queue_put(lease=0)], [DISK_FULL]),
+        ([GRANT, queue_put(key=b"a")], [DISK_FULL]),
+        ([GRANT, COUNT], [DISK_FULL]),
+        ([queue_put(), queue_put(key=QUEUE_PREFIX + b"other")], [DISK_FULL]),
+        ([queue_put(), wire.Operation(increment=wire.Increment(key=b"a"))], [DISK_FULL]),
+    ],
+)
+def test_exceeded_quota_admits_a_claim_in_any_order(
+    operations: list[wire.Operation], expected: list[int]
+) -> None:
+    for order in permutations(operations):
+        batch = encoded(Submission(txn=wire.Txn(success=order)))
+        admitted = admit(batch, (0,), MACHINE, "full", config=Config(), level=1, is_quota_only=True)
+        assert codes(admitted) == expected
+        assert codes(admit_batch(batch, disk_full="full")) == [DISK_FULL]
 
 
 def packed(config: Config, *sizes: int) -> list[int]:

@@ -1,13 +1,13 @@
-"""Keeps deletes from using up the rest of a full disk.
+"""Decides which commands may run on a full disk or over the storage quota.
 
 A delete adds rows to the history, including a copy of the value if its revision is compacted. On a
 full disk, deletes therefore run in *steps*. After each step, the leader pauses deletes, compacts
 the history and waits for the cleanup. The copies are normally deleted before they are flushed.
 
-Pacing only decides which commands enter the log. It does not change how an entry is applied.
+This module only decides which commands enter the log. It never affects how they are applied.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from kvorum_proto.command_pb2 import (
@@ -21,6 +21,30 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.mvcc import Versions
+
+QUEUE_PREFIX = b"\x00queue\x00"
+
+FREEING_COMMANDS = frozenset(
+    {
+        "delete",
+        "delete_range",
+        "compact",
+        "session_open",
+        "session_close",
+        "lease_revoke",
+        "lease_keep_alive",
+        "recover",
+        "pre_commit",
+        "confirm",
+        "drop",
+        "finish",
+        "settle",
+        "forget",
+    }
+)
+"""The commands that are accepted on a full disk: they free space, renew leases, end transactions,
+or manage the sessions that a client needs to delete keys.
+"""
 
 STEP_BYTES_MIN = MIB
 """Deletes that add less than this never cause a compaction."""
@@ -38,6 +62,47 @@ TOO_LARGE = Error(
     message="the disk is too full to delete more than range_keys_max keys atomically; delete the "
     "range in parts",
 )
+
+
+def needs_space(submission: Submission, is_quota_only: bool) -> bool:
+    """Return whether `submission` must be rejected while space is short.
+
+    If only the quota is exceeded, the disk still has space for the claims that drain a queue.
+    """
+    command = submission.WhichOneof("command")
+    if command in ("prepare", "decide"):
+        # Aborts and the locks of a backup have no writes.
+        return bool(list(_growing(getattr(submission, command).part.writes)))
+    if command != "txn":
+        return command not in FREEING_COMMANDS
+    growing = list(_growing((*submission.txn.success, *submission.txn.failure)))
+    return bool(growing) and not (is_quota_only and _is_claim(growing))
+
+
+def _growing(operations: Iterable[Operation]) -> Iterator[Operation]:
+    """Yield the operations that may add data, also from both branches of nested txns."""
+    for operation in operations:
+        kind = operation.WhichOneof("operation")
+        if kind == "txn":
+            yield from _growing((*operation.txn.success, *operation.txn.failure))
+        elif kind != "range" and kind not in FREEING_COMMANDS:
+            yield operation
+
+
+def _is_claim(growing: list[Operation]) -> bool:
+    """Return whether `growing` adds an empty leased key to a queue, and at most one lease and one
+    counter.
+    """
+    by_kind = {operation.WhichOneof("operation"): operation for operation in growing}
+    if len(by_kind) < len(growing) or "put" not in by_kind:
+        return False
+    put, counter = by_kind["put"].put, by_kind.get("increment")
+    return (
+        put.lease != 0
+        and not (put.value or put.ignore_value)
+        and put.key.startswith(QUEUE_PREFIX)
+        and (counter is None or counter.increment.key.startswith(QUEUE_PREFIX))
+    )
 
 
 def atomic_ranges(command: Submission | Operation) -> Iterator[DeleteRange]:

@@ -1,0 +1,242 @@
+"""Returns the disk space of deleted rows to the file system, while the node keeps serving.
+
+A *run* deletes the compacted history, takes a checkpoint and rewrites the engine's files. A node
+starts one on request, if it exceeds its quota, or if deleted rows fill much of its files.
+
+A leader sends neither entries nor snapshots to a full disk while the other replicas form a quorum,
+so such a follower cannot receive the deletes that would free it. It is *stranded*. On an operator's
+request it discards its outdated state and is rebuilt from a snapshot. It keeps its log and its
+vote, as after corruption.
+"""
+
+from collections.abc import Callable, Generator, Iterator, Mapping
+from functools import partial
+
+from kvorum_server.config import Config
+from kvorum_server.events import Effects, ReclaimRequested, Ticked
+from kvorum_server.multigroup.space import DiskSpace
+from kvorum_server.replica.outbox import Outbox
+from kvorum_server.replica.replica import Replica
+from kvorum_server.storage.record import StateLost
+from kvorum_server.storage.rows import MetaRow
+from kvorum_server.types import CATALOG_GROUP, GroupId
+
+STRANDED_MS = 3000
+
+CATCH_UP_MS = 30_000
+"""How long a request waits for the replicas to apply a compaction, or to discard their state."""
+
+CHECK_MS = 900
+"""The minimum interval between the checks that start a run automatically."""
+
+BATCH_MS = 10
+"""The mean interval between the additional batches of history that a reclaim deletes."""
+
+NO_SPACE = (
+    "the disk has too little free space to rewrite the database files; add disk space or delete "
+    "other files, then try again"
+)
+
+Steps = Generator[None, None, str]
+"""Work that yields to wait for the next tick, and returns an error message or an empty string."""
+
+
+def stranded_ms(config: Config) -> int:
+    """Return how long a follower must have lacked committed entries."""
+    # The staleness bound of a current follower is several heartbeats old.
+    return max(STRANDED_MS, 3 * config.election_ticks_max * config.tick_ms)
+
+
+def is_stranded(replica: Replica) -> bool:
+    """Return whether `replica` has a full disk and a leader, but lacks committed entries."""
+    return (
+        replica.disk_full
+        and replica.group != CATALOG_GROUP
+        and replica.consensus.leader not in (None, replica.replica)
+        and replica.consensus.has_leader_contact
+        and not replica.has_backlog
+        and not replica.is_fresh(stranded_ms(replica.consensus.config))
+    )
+
+
+class Reclaims:
+    """Advances one node's requests and runs. `activate` includes a replica in the current turn."""
+
+    def __init__(
+        self, config: Config, space: DiskSpace, activate: Callable[[Replica], Replica]
+    ) -> None:
+        self._config = config
+        self._space = space
+        self._engine = space.engine
+        self._replicas = space.replicas
+        self._checkpoints = space.checkpoints
+        self._activate = activate
+        self._now = self._check_at = 0
+        self._tick = Ticked(0)
+        self._requests: dict[int, Steps] = {}
+        self._results: list[tuple[int, str]] = []
+        self._stranded: list[Replica] = []
+        self._run: Iterator[None] | None = None
+        self._started = self._finished = 0
+        self._is_wanted = self._must_rewrite = False
+        self._is_rewritten: bool | None = None
+        self._error = ""
+        self._reclaimed: tuple[tuple[int, int], ...] | None = None
+        """The space and compacted revision of each replica at the start of the last run."""
+        self._batches = 0
+        self.has_work = False
+        """Whether the next turn must call ``clean`` and ``emit``."""
+
+    def request(self, request: ReclaimRequested) -> None:
+        """Start `request` at the next tick."""
+        self._requests[request.number] = self._serve(request)
+
+    def rewritten(self, is_complete: bool) -> None:
+        """Record the result of ``Effects.rewrite``."""
+        self._is_rewritten = is_complete
+
+    def tick(self, now: int, tick: Ticked, outbox: Outbox) -> bool:
+        """Advance the run and the requests. Return whether any of them is unfinished."""
+        self._now, self._tick = now, tick
+        if self._run is None and (self._is_wanted or self._is_due()):
+            self._run = self._free_space()
+        if self._run is not None:
+            next(self._run, None)
+        for number, steps in list(self._requests.items()):
+            try:
+                next(steps)
+            except StopIteration as end:
+                del self._requests[number]
+                self._results.append((number, end.value))
+        while self._stranded:
+            replica = self._stranded.pop()
+            if replica.consensus.rebuilding:
+                # The rows may still exist, and their deletion needs a write to wait for.
+                outbox.records.append(StateLost(replica.group, replica.replica))
+            replica.lose_state(outbox)
+            outbox.when_durable.append(partial(self._engine.drop, replica.space))
+        self.has_work = bool(self._batches or self._must_rewrite or self._results)
+        return self._run is not None or bool(self._requests)
+
+    def clean(self) -> None:
+        """Delete one additional batch of history, if any is due. More would lengthen the turn."""
+        if self._batches:
+            self._batches = self._batches - 1 if self._space.clean() else 0
+
+    def emit(self, effects: Effects) -> None:
+        """Add the pending rewrite and results to `effects`."""
+        effects.rewrite, effects.reclaimed = self._must_rewrite, tuple(self._results)
+        self._must_rewrite, self._results = False, []
+        self.has_work = self._batches > 0
+
+    # --- Requests ---
+
+    def _serve(self, request: ReclaimRequested) -> Steps:
+        if request.rewrites and self._space.status.is_full:
+            # The leader may send the compaction only after this node has freed some space.
+            yield from self._await_run()
+            yield from self._discard_stranded()
+        if error := (yield from self._catch_up(request.revisions)):
+            return error
+        if request.rewrites:
+            return (yield from self._await_run())
+        yield from self._delete_history()
+        return ""
+
+    def _await_run(self) -> Steps:
+        # A run that has already started may have missed the request's compaction. All requests that
+        # arrive during a run therefore share the next one.
+        self._is_wanted, started = True, self._started
+        while self._finished <= started:
+            yield
+        return self._error
+
+    def _discard_stranded(self) -> Iterator[None]:
+        """Discard the state of the replicas that stay stranded, if that can free enough space."""
+        config, space = self._config, self._space
+        suspects = {one: one.applied for one in self._replicas.values() if not one.is_leader}
+        # A replica must stay stranded for a whole election timeout, so that it notices a failed
+        # leader first. Count ticks, because the clock also advances while the process is paused.
+        for tick in range(-stranded_ms(config) // config.tick_ms, config.election_ticks_max):
+            yield
+            suspects = {
+                one: applied
+                for one, applied in suspects.items()
+                if self._replicas.get(one.group) is one
+                and one.applied == applied
+                and (tick < 0 or is_stranded(self._activate(one)))
+            }
+            if not suspects or not space.status.is_full:
+                return
+        if self._tick.unused_bytes + self._engine.stats().disk_bytes < space.status.resume_bytes:
+            return
+        self._stranded += suspects
+        deadline = self._now + CATCH_UP_MS
+        for key in [MetaRow.key(one.space) for one in suspects]:
+            while self._engine.get(key) and self._now < deadline:
+                yield
+
+    def _catch_up(self, revisions: Mapping[GroupId, int]) -> Steps:
+        deadline = self._now + CATCH_UP_MS
+        while behind := [
+            group
+            for group, replica in self._replicas.items()
+            if not replica.consensus.rebuilding
+            and replica.machine.status().compacted_revision < revisions.get(group, 0)
+        ]:
+            if self._now >= deadline:
+                return (
+                    f"the node's replica of partition {behind[0]} did not apply the compaction "
+                    f"within {CATCH_UP_MS // 1000} s; try again when 'kvorum status' shows no lag"
+                )
+            yield
+        return ""
+
+    # --- Runs ---
+
+    def _is_due(self) -> bool:
+        # RocksDB rewrites its files only when new files are added. That takes long on a quiet node,
+        # and never happens while writes are rejected.
+        if self._now < self._check_at:
+            return False
+        self._check_at = self._now + CHECK_MS
+        return self._space.has_much_garbage() or (
+            self._space.is_over_quota and self._compacted_revisions() != self._reclaimed
+        )
+
+    def _compacted_revisions(self) -> tuple[tuple[int, int], ...]:
+        replicas = self._replicas.values()
+        return tuple((one.space, one.machine.status().compacted_revision) for one in replicas)
+
+    def _free_space(self) -> Iterator[None]:
+        started_at = self._now
+        self._started += 1
+        self._is_wanted, self._reclaimed = False, self._compacted_revisions()
+        yield from self._delete_history()
+        self._space.forget_garbage()
+        self._error = (yield from self._checkpoint()) or (yield from self._rewrite())
+        self._run, self._finished = None, self._started
+        # Automatic runs take at most half of the time.
+        self._check_at = max(self._check_at, self._now + (self._now - started_at))
+
+    def _delete_history(self) -> Iterator[None]:
+        cleanups = self._space.cleanups
+        while self._space.cleanups == cleanups:
+            self._batches = -(-self._config.tick_ms // BATCH_MS)
+            yield
+
+    def _checkpoint(self) -> Steps:
+        started = self._checkpoints.started
+        self._checkpoints.request()
+        yield
+        while self._checkpoints.finished <= started:
+            if self._tick.flush_is_blocked:
+                return NO_SPACE
+            yield
+        return ""
+
+    def _rewrite(self) -> Steps:
+        self._must_rewrite, self._is_rewritten = True, None
+        while self._is_rewritten is None:
+            yield
+        return "" if self._is_rewritten else NO_SPACE

@@ -1,0 +1,156 @@
+"""The policy for a node's disk space: reserve, quota, log retention, cleanup and delete pacing.
+
+``DiskSpace`` takes one measurement per tick and publishes it as an immutable ``SpaceStatus``.
+``kv/commands/space_admission.py`` decides which commands may run when space is short, and
+``reclaim.py`` returns space to the file system.
+
+Only a leader enforces the quota, by rejecting writes that add data before they enter the log. The
+quota therefore never affects how a log entry is applied.
+
+A node over its quota differs from a node with a full disk in two ways:
+
+- It keeps receiving log entries and snapshots, because it needs the deletions that free its space.
+- It does not transfer leadership. A new leader would accept writes again, and the data would keep
+  growing until that node reached its quota too.
+"""
+
+from bisect import bisect_right
+from collections.abc import Mapping
+
+from kvorum_server.config import MIB, Config
+from kvorum_server.events import Ticked
+from kvorum_server.kv.machine import KvMachine
+from kvorum_server.multigroup.checkpoints import Checkpoints
+from kvorum_server.replica.replica import Replica
+from kvorum_server.storage.disk_space import SpaceStatus, resume_bytes
+from kvorum_server.storage.engine import Engine
+from kvorum_server.types import CATALOG_GROUP, GroupId
+
+RESUME_PERCENT = 95
+"""Writes resume below this share of the quota, so that the node does not switch back and forth."""
+
+FLUSH_MS = 500
+"""The minimum interval between the early flushes of a node near its quota."""
+
+QUOTA_EXCEEDED = "storage quota exceeded"
+"""The start of the error message in every release. A full disk has the same error code."""
+
+GARBAGE_BYTES_MIN = 8 * MIB
+GARBAGE_DIVISOR = 4
+"""The files are rewritten if this part of them is garbage, which bounds the cost per freed byte."""
+
+
+class DiskSpace:
+    """Measures the space of one node, and deletes the compacted history of its `replicas`."""
+
+    def __init__(
+        self,
+        config: Config,
+        engine: Engine,
+        replicas: Mapping[GroupId, Replica],
+        checkpoints: Checkpoints,
+    ) -> None:
+        self._config = config
+        self.engine = engine
+        self.replicas = replicas
+        self.checkpoints = checkpoints
+        self.status = SpaceStatus()
+        self.cleanups = 0
+        """How often ``clean`` has found that no compacted history is left."""
+        self.garbage_bytes = 0
+        """An estimate of the deleted history and replicas that the engine's files still hold."""
+        self._is_clean = True
+        self._last_group: GroupId = 0
+        self._next_flush_at = 0
+
+    @property
+    def is_over_quota(self) -> bool:
+        """Whether the quota makes this node's leaders reject writes that add data."""
+        return self.status.quota_rejection is not None
+
+    def measure(self, now: int, tick: Ticked) -> SpaceStatus:
+        """Publish and return the status for `tick`."""
+        free_bytes, reserve = tick.free_bytes, self._config.disk_reserve_bytes
+        resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
+        # Retained segments use at most half of the space that would be spare without them.
+        retention_bytes = min(self._config.log_retention_bytes, max(0, free_bytes - resume))
+        self.status = SpaceStatus(
+            is_full=free_bytes < max(1, resume if self.status.is_full else reserve),
+            free_bytes=free_bytes,
+            resume_bytes=resume,
+            quota_rejection=self._check_quota(now),
+            retains_too_much=tick.retained_bytes > retention_bytes,
+            engine_is_behind=tick.engine_is_behind,
+        )
+        return self.status
+
+    def _check_quota(self, now: int) -> str | None:
+        quota = self._config.storage_quota_bytes
+        if not quota:
+            return None
+        size, resume = self.engine.data_size(), quota * RESUME_PERCENT // 100
+        if size.file_bytes >= (resume if self.is_over_quota else quota):
+            return (
+                f"{QUOTA_EXCEEDED}: node {self._config.name} stores {size.file_bytes:,} bytes, "
+                f"storage_quota_bytes is {quota:,}, and writes resume below {resume:,}; delete "
+                "keys and run 'kvorum compact --keep 1 --reclaim', or raise the quota"
+            )
+        # Rows in memory do not count towards the quota, because their compressed size is unknown.
+        # Flush them early if they could reach the quota.
+        if size.file_bytes + size.unflushed_bytes >= quota and now >= self._next_flush_at:
+            self._next_flush_at = now + FLUSH_MS
+            self.checkpoints.after_flush(lambda _: None)
+        return None
+
+    def maintain(self) -> bool:
+        """Clean, pace deletes and check the logs, after the replicas' ticks.
+
+        Return whether compacted history remains.
+        """
+        has_history, is_paused = self.clean(), False
+        spare_bytes = min(self.status.free_bytes, self._config.disk_reserve_bytes)
+        for replica in self.replicas.values():
+            machine = replica.machine
+            if isinstance(machine, KvMachine) and not replica.consensus.rebuilding:
+                share = spare_bytes // len(self.replicas)
+                machine.pacing.update(share if replica.quorum_is_full() else None)
+                is_paused |= machine.pacing.is_paused
+        self.checkpoints.check_logs(disk_full=self.status.is_full, deletes_are_paused=is_paused)
+        return has_history
+
+    def clean(self) -> bool:
+        """Delete a batch of the next replica's compacted history. Return False if none remains."""
+        groups = sorted(self.replicas)
+        last = bisect_right(groups, self._last_group)
+        for group in groups[last:] + groups[:last]:
+            self._last_group = group
+            replica = self.replicas[group]
+            if replica.consensus.rebuilding:
+                continue
+            machine = replica.machine
+            self._is_clean = not machine.collect_garbage()
+            if isinstance(machine, KvMachine):
+                self.garbage_bytes += machine.cleaner.freed_bytes
+                machine.cleaner.freed_bytes = 0
+            if not self._is_clean:
+                return True
+        self.cleanups += 1
+        return False
+
+    def count_written(self, size_bytes: int) -> None:
+        """Discount new data, because it makes RocksDB compact about as much old data."""
+        self.garbage_bytes = max(0, self.garbage_bytes - size_bytes)
+
+    def has_much_garbage(self) -> bool:
+        """Count dropped replicas as garbage, and return whether a rewrite is worth its cost."""
+        spaces = [one.space for one in self.replicas.values() if one.group != CATALOG_GROUP]
+        self.garbage_bytes += self.engine.take_dropped_bytes(spaces)
+        return (
+            self._is_clean
+            and self.garbage_bytes >= GARBAGE_BYTES_MIN
+            and self.garbage_bytes >= self.engine.data_size().file_bytes // GARBAGE_DIVISOR
+        )
+
+    def forget_garbage(self) -> None:
+        """Reset the estimate, because the files are about to be rewritten."""
+        self.garbage_bytes = 0
