@@ -8,6 +8,9 @@ original, and `tests/unit/client/test_blocking.py` detects names that a twin lac
 Some methods accept either an async object or its twin as an argument, for example a `Lock` or a
 `BlockingLock`. They call `asynchronous` to get the async object. A callback that is passed to a
 twin runs in the calling thread, not in the event loop.
+
+A forked child never runs its parent's async objects, which another thread may have left half
+updated. Instead, a twin repeats the call that created it, and forwards to that copy.
 """
 
 import asyncio
@@ -34,6 +37,7 @@ from typing import (
 from kvorum._core.scan import Paged
 from kvorum._errors import ClientClosed, KvorumError
 from kvorum._io.loop_thread import LoopCall, LoopThread, in_caller
+from kvorum._io.process import INHERITED, current_process
 from kvorum._operations import as_seconds
 from kvorum._types import Duration
 
@@ -53,16 +57,49 @@ class Blocking(Generic[A_co]):
     def __init__(self, original: A_co, thread: LoopThread) -> None:
         self._original = original
         self._thread = thread
+        self._remake: Callable[[], Any] | None = None
+        """Creates a copy in a forked child. None if the object stays with its process."""
+        self._copies: dict[int, Any] = {}
+        """The copies, by process."""
+        self._active: Any = None
+        """The copy that was acquired or entered last, or None for this twin."""
 
     def __repr__(self) -> str:
-        return f"<blocking {self._original!r}>"
+        return f"<blocking {self._holder()._original!r}>"
+
+    def _local(self) -> Self:
+        """Return the twin that runs calls in this process."""
+        process = current_process()
+        if process == self._thread.process or self._remake is None or self._thread.is_closed:
+            return self
+        if process not in self._copies:
+            self._copies.setdefault(process, self._remake())  # atomic across threads
+        return cast("Self", self._copies[process])
+
+    def _activate(self) -> Self:
+        """Return the twin to acquire or enter, whose state replaces any inherited state."""
+        local = self._local()
+        if local is not self:
+            self._active = local
+        return local
+
+    def _holder(self) -> Self:
+        return self if self._active is None else cast("Self", self._active)
+
+    def _state(self) -> Self:
+        """Return the twin whose properties apply in this process."""
+        return self._local()
+
+    def _release_inherited(self) -> bool:
+        """Release the object if it is inherited and that needs no call. Return whether it did."""
+        return False
 
 
 def asynchronous(given: A | Blocking[A]) -> A:
     """Unwrap a blocking SDK object and return its asyncio counterpart, such as the `Lock` of a
     `BlockingLock`. Return any other argument unchanged.
     """
-    return given._original if isinstance(given, Blocking) else given
+    return given._state()._original if isinstance(given, Blocking) else given
 
 
 # --- Methods ---
@@ -79,7 +116,10 @@ def _for_loop(argument: object) -> object:
 
 
 def _derived(
-    method: Callable[..., Any], run: Callable[[Blocking[Any], Callable[[], Any]], Any]
+    method: Callable[..., Any],
+    run: Callable[[Blocking[Any], Callable[[], Any]], Any],
+    *,
+    acquires: bool = False,
 ) -> Any:
     """Wrap `method` of an asyncio class for use in a blocking class, such as `BlockingLock`.
 
@@ -91,7 +131,8 @@ def _derived(
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
         given = [_for_loop(value) for value in args]
         named = {key: _for_loop(value) for key, value in kwargs.items()}
-        return run(self, functools.partial(method, self._original, *given, **named))
+        local = self._activate() if acquires else self._local()
+        return run(local, functools.partial(method, local._original, *given, **named))
 
     return functools.update_wrapper(call, method)
 
@@ -130,7 +171,7 @@ def acquiring(
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
         return self._thread.run(call, functools.partial(release, self._original))
 
-    derived: Method[A, P, T] = _derived(method, run)
+    derived: Method[A, P, T] = _derived(method, run, acquires=True)
     return derived
 
 
@@ -143,7 +184,11 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
         pending = None
+        if self._active is not None:  # no call before `try`: a signal could interrupt it
+            self = self._active
         try:
+            if self._release_inherited():
+                return cast("T", None)
             pending = self._thread.call(functools.partial(method, self._original, *args, **kwargs))
             # A finalizer in the loop's thread or at interpreter exit cannot wait.
             if self._thread.is_current or sys.is_finalizing():
@@ -193,6 +238,22 @@ def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any
     return _derived(method, run)
 
 
+def factory(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]:
+    """Expose a `method` that only constructs an object, which also works in a forked child."""
+
+    def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> W:
+        def make() -> W:
+            local = self._local()
+            bound_method = functools.partial(method, local._original, *args, **kwargs)
+            return twin(local._thread.create(bound_method), local._thread)
+
+        made = make()
+        cast("Blocking[B]", made)._remake = make
+        return made
+
+    return functools.update_wrapper(call, method)
+
+
 def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A, P, Iterator[T]]:
     """Create a blocking version of `method`, which returns an async iterator. The blocking version
     returns an ordinary iterator over the same items.
@@ -228,8 +289,9 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
     """
 
     def read(self: Blocking[Any]) -> Any:
-        value = of.__get__(self._original)
-        return value if twin is None else twin(value, self._thread)
+        state = self._state()
+        value = of.__get__(state._original)
+        return value if twin is None else twin(value, state._thread)
 
     return property(read, doc=of.__doc__)
 
@@ -246,10 +308,12 @@ class _Block:
     once, even if a signal such as Ctrl-C interrupts the statement.
     """
 
-    __slots__ = ("dropped", "has_entered", "has_left", "where")
+    __slots__ = ("dropped", "has_entered", "has_left", "process", "where")
 
     def __init__(self, where: object) -> None:
         self.where = id(where)
+        self.process = None if isinstance(where, Reopening) else current_process()
+        """The only process that may exit the block, if there is one."""
         self.has_entered = False
         self.has_left = False
         self.dropped: weakref.ref[Any] | None = None
@@ -278,6 +342,8 @@ async def _leave(
     if block.has_left:
         return None
     block.has_left, block.dropped = True, None
+    if block.process not in (None, current_process()):
+        raise ClientClosed(INHERITED)
     return await original.__aexit__(*error)
 
 
@@ -319,15 +385,20 @@ class _Exit:
 class BlockingContext(Blocking[C_co]):
     """The blocking wrapper for an async context manager whose `__aenter__` returns `self`."""
 
+    def _state(self) -> Self:
+        return self._holder()  # a hold of the parent counts as lost, and keeps its token
+
     def __enter__(self) -> Self:
         block = getattr(_entering, "block", None)
         if block is None or block.where != id(self):
             block = _Block(self)  # entered without a `with` statement
 
-        def leave() -> Coroutine[Any, Any, bool | None]:
-            return self._original.__aexit__(*_interrupted())
+        local = self._activate()
 
-        self._thread.run(self._original.__aenter__, leave)
+        def leave() -> Coroutine[Any, Any, bool | None]:
+            return local._original.__aexit__(*_interrupted())
+
+        local._thread.run(local._original.__aenter__, leave)
         block.has_entered = True  # no calls after this point: a signal could interrupt them
         return self
 
@@ -345,6 +416,36 @@ class BlockingContext(Blocking[C_co]):
 
     else:
         __exit__ = _Exit()
+
+
+class Reopening(BlockingContext[C_co]):
+    """The base class of views. A forked child enters an open one again when it first uses it."""
+
+    def _is_open(self) -> bool:
+        raise NotImplementedError
+
+    def _mark_closed(self) -> None:
+        raise NotImplementedError
+
+    def _state(self) -> Self:
+        holder: Self = self if self._active is None else self._active
+        process = current_process()
+        if holder._thread.process == process or self._remake is None or not holder._is_open():
+            return holder
+        copy = self._remake().__enter__()
+        self._active = self._copies.setdefault(process, copy)
+        if self._active is not copy:  # another thread was faster
+            copy.__exit__(None, None, None)
+        return self._holder()
+
+    def _local(self) -> Self:
+        self._state()
+        return super()._local()
+
+    def _release_inherited(self) -> bool:
+        if is_inherited := self._thread.process != current_process():
+            self._mark_closed()
+        return is_inherited
 
 
 class BlockingEvent(Blocking[asyncio.Event]):

@@ -5,20 +5,24 @@ coroutine of the same name to that loop and waits for the result. The wrappers i
 preserve the signatures for editors and type checkers.
 """
 
+import importlib
 import os
 from collections.abc import Sequence
+from functools import partial
 from types import TracebackType
 from typing import Self
 
-from kvorum._blocking import Blocking, blocking, iterating, plain
+from kvorum._blocking import Blocking, blocking, factory, iterating, plain
 from kvorum._client import AsyncClient
 from kvorum._core.balancing import Balancing
 from kvorum._io.channel import Transport
 from kvorum._io.connector import Security
 from kvorum._io.loop_thread import LoopThread
+from kvorum._io.process import current_process
 from kvorum._kv.lease import BlockingLease
 from kvorum._kv.watch import BlockingWatch
 from kvorum._recipes.barrier import BlockingBarrier, BlockingDoubleBarrier
+from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import BlockingCounter
 from kvorum._recipes.election import BlockingElection
 from kvorum._recipes.lock import BlockingLock
@@ -36,10 +40,11 @@ from kvorum._types import Bytes, Duration
 
 
 class Client(Blocking[AsyncClient]):
-    """A blocking client for one cluster, safe to share between threads.
+    """A blocking client for one cluster, safe to share between threads and greenlets.
 
     Construct it with the same arguments as `AsyncClient`. It has the same methods, without `await`.
-    It owns a thread and connections, so use it as a context manager or call `close`.
+    It connects on first use, and again in a forked child, so it can be created at module level.
+    Close a short-lived client, or use it as a context manager.
 
     Each call costs two thread switches, and a thread has only one call in flight, so use `put_many`
     and `get_many` for bulk work. Scans and watches switch threads only once per page.
@@ -84,7 +89,17 @@ class Client(Blocking[AsyncClient]):
             namespace=namespace,
             tracing=tracing,
         )
-        super().__init__(client, LoopThread(client._caller.connections, client.close))
+        self._wrap(client)
+
+    def _wrap(self, client: AsyncClient) -> None:
+        client._recipes = RecipeClient(client._caller)  # threads must not race to create it
+        if client._caller.dispatcher.directory.names:
+            # A fork during this slow import in the loop's thread would leave the module locked.
+            importlib.import_module("kvorum_proto.net.lookup")
+        Blocking.__init__(
+            self, client, LoopThread(client.close, client._recipes.leases.is_renewing)
+        )
+        self._remake = partial(_copy_of, client, self._thread)
 
     def __enter__(self) -> Self:
         return self
@@ -106,6 +121,8 @@ class Client(Blocking[AsyncClient]):
             kv.close()
         """
         self._thread.close()
+        if (copy := self._copies.get(current_process())) is not None:
+            copy.close()
 
     put = blocking(AsyncClient.put)
     put_many = blocking(AsyncClient.put_many)
@@ -113,9 +130,9 @@ class Client(Blocking[AsyncClient]):
     delete_range = blocking(AsyncClient.delete_range)
     compare_and_set = blocking(AsyncClient.compare_and_set)
     update = blocking(AsyncClient.update)
-    typed = plain(AsyncClient.typed, BlockingTypedClient)
-    optimistic = plain(AsyncClient.optimistic, BlockingOptimistic)
-    counter = plain(AsyncClient.counter, BlockingCounter)
+    typed = factory(AsyncClient.typed, BlockingTypedClient)
+    optimistic = factory(AsyncClient.optimistic, BlockingOptimistic)
+    counter = factory(AsyncClient.counter, BlockingCounter)
     increment = blocking(AsyncClient.increment)
     txn = blocking(AsyncClient.txn)
     transaction = plain(AsyncClient.transaction, BlockingTransaction)
@@ -131,28 +148,28 @@ class Client(Blocking[AsyncClient]):
     apply_revert = blocking(AsyncClient.apply_revert)
     count = blocking(AsyncClient.count)
     watch = plain(AsyncClient.watch, BlockingWatch)
-    view = plain(AsyncClient.view, BlockingView)
+    view = factory(AsyncClient.view, BlockingView)
     backup = blocking(AsyncClient.backup)
     compact = blocking(AsyncClient.compact)
     reclaim_space = blocking(AsyncClient.reclaim_space)
     current_revision = blocking(AsyncClient.current_revision)
-    lease = plain(AsyncClient.lease, BlockingLease)
+    lease = factory(AsyncClient.lease, BlockingLease)
     grant_lease = blocking(AsyncClient.grant_lease)
     keep_alive = blocking(AsyncClient.keep_alive)
     revoke_lease = blocking(AsyncClient.revoke_lease)
     lease_info = blocking(AsyncClient.lease_info)
     leases = blocking(AsyncClient.leases)
-    lock = plain(AsyncClient.lock, BlockingLock)
-    read_write_lock = plain(AsyncClient.read_write_lock, BlockingReadWriteLock)
+    lock = factory(AsyncClient.lock, BlockingLock)
+    read_write_lock = factory(AsyncClient.read_write_lock, BlockingReadWriteLock)
     locks = blocking(AsyncClient.locks)
     break_lock = blocking(AsyncClient.break_lock)
-    semaphore = plain(AsyncClient.semaphore, BlockingSemaphore)
-    election = plain(AsyncClient.election, BlockingElection)
+    semaphore = factory(AsyncClient.semaphore, BlockingSemaphore)
+    election = factory(AsyncClient.election, BlockingElection)
     run_as_leader = blocking_run_as_leader
-    queue = plain(AsyncClient.queue, BlockingQueue)
-    party = plain(AsyncClient.party, BlockingParty)
-    barrier = plain(AsyncClient.barrier, BlockingBarrier)
-    double_barrier = plain(AsyncClient.double_barrier, BlockingDoubleBarrier)
+    queue = factory(AsyncClient.queue, BlockingQueue)
+    party = factory(AsyncClient.party, BlockingParty)
+    barrier = factory(AsyncClient.barrier, BlockingBarrier)
+    double_barrier = factory(AsyncClient.double_barrier, BlockingDoubleBarrier)
     partitions = blocking(AsyncClient.partitions)
     partition_of = blocking(AsyncClient.partition_of)
     members = blocking(AsyncClient.members)
@@ -188,3 +205,10 @@ class Client(Blocking[AsyncClient]):
     version = staticmethod(AsyncClient.version)
     create_revision = staticmethod(AsyncClient.create_revision)
     mod_revision = staticmethod(AsyncClient.mod_revision)
+
+
+def _copy_of(client: AsyncClient, thread: LoopThread) -> Client:
+    copy = object.__new__(Client)
+    copy._wrap(client._copy())
+    copy._thread.warns_if_dropped = thread.warns_if_dropped
+    return copy

@@ -22,7 +22,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.channel import Transport
 from kvorum._io.connector import Security, tls_of
 from kvorum._io.environment import Environment
-from kvorum._io.login import login_of
+from kvorum._io.login import Login, login_of
 from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._io.relays import Relays
 from kvorum._io.tracing import SpanTarget, traced
@@ -153,25 +153,36 @@ class AsyncClient(
         if isinstance(cluster_id, str):
             cluster_id = _parse_cluster_id(cluster_id)
         parsed = endpoints_of(endpoints, self._variables)
-        relays = Relays()
-        caller = self._caller_type(namespace)(
-            parsed,
-            timeout=timeout,
-            cluster_id=cluster_id or b"",
-            sessions=sessions,
-            balancing=balancing,
-            environment=self._environment.over(
-                transport,
-                tls_of(tls, self._variables),
-                login_of(user, password, token, self._variables, password_file),
-                relays,
-            ),
+        caller_type, environment = self._caller_type(namespace), self._environment
+        seconds, cluster, security = timeout, cluster_id or b"", tls_of(tls, self._variables)
+
+        def new_caller(login: Login | None) -> Caller:
+            relays = Relays()
+            caller = caller_type(
+                parsed,
+                timeout=seconds,
+                cluster_id=cluster,
+                sessions=sessions,
+                balancing=balancing,
+                environment=environment.over(transport, security, login, relays),
+            )
+            relays.dispatcher = caller.dispatcher
+            caller.follower_reads = follower_reads
+            if tracing:
+                caller.span_target = SpanTarget.of(parsed, caller.name_prefix)
+            return caller
+
+        super().__init__(
+            new_caller(login_of(user, password, token, self._variables, password_file))
         )
-        relays.dispatcher = caller.dispatcher
-        caller.follower_reads = follower_reads
-        if tracing:
-            caller.span_target = SpanTarget.of(parsed, caller.name_prefix)
-        super().__init__(caller)
+        self._new_caller = new_caller
+
+    def _copy(self) -> Self:
+        """Return an unconnected client with these settings. No variable or file is read again."""
+        copy, login = object.__new__(type(self)), self._caller.environment.login
+        KeyValue.__init__(copy, self._new_caller(login and login.copy()))
+        copy._new_caller = self._new_caller
+        return copy
 
     async def __aenter__(self) -> Self:
         self._caller.connections.pump()

@@ -220,7 +220,7 @@ class WrongLoop(KvorumError, RuntimeError):
 
 
 class ClientClosed(KvorumError):
-    """The client is closed, or was inherited through a fork. Create a new client."""
+    """The client is closed, or the object belongs to the parent of a fork. Create a new one."""
 
 
 def _restore(kind: type[KvorumError], arguments: tuple[object, ...]) -> KvorumError:

@@ -59,6 +59,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
             self.client = Client(**options)
         except InvalidRequest as error:
             raise ConfigurationError(str(error)) from None
+        self.client._thread.warns_if_dropped = False  # `limits` never closes a storage
 
     @property
     def base_exceptions(self) -> type[Exception]:

@@ -49,3 +49,15 @@ def require(program: str) -> str:
     if reason := missing(program):
         pytest.skip(reason)
     return find(program)
+
+
+def app_servers_environment(*modules: Path) -> dict[str, str]:
+    """Return an environment with `modules` and the packages of ``make app-servers``, or skip."""
+    packages = INSTALLED_BY_CI.parents[1] / "app-servers"
+    if not (packages / ".installed").exists():
+        pytest.skip("Django, gevent and the application servers are missing: make app-servers")
+    paths = [*map(str, modules), str(packages), os.environ.get("PYTHONPATH", "")]
+    return os.environ | {
+        "PYTHONPATH": os.pathsep.join(filter(None, paths)),
+        "PATH": os.pathsep.join([str(packages / "bin"), *os.get_exec_path()]),
+    }

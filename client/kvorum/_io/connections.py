@@ -1,7 +1,7 @@
 """The connections of a client, created by its first call on the running event loop.
 
-A child process must not write to its parent's connections, so a fork hook marks all clients in the
-child as unusable.
+A child process must not write to its parent's connections, so a client that has connected is
+unusable in a child. The blocking client replaces it there (see `_blocking`).
 """
 
 import asyncio
@@ -18,6 +18,7 @@ from kvorum._core.watch_registry import WatchRegistry
 from kvorum._errors import ClientClosed, Unavailable
 from kvorum._io.environment import Environment
 from kvorum._io.lookups import Lookups
+from kvorum._io.process import INHERITED, current_process
 from kvorum._io.pump import Pump
 from kvorum_proto.command_pb2 import CommandBatch
 from kvorum_proto.kv_pb2 import ServerFrame, WatchedFrame
@@ -43,8 +44,8 @@ class Connections:
         """Called when the client moves to another event loop."""
         self.background_calls: set[asyncio.Future[Any]] = set()
         """The requests in flight whose results no task awaits. `close` waits briefly for them."""
-        self.is_inherited = False
-        """Whether this process is a forked child of the process that created the client."""
+        self._process = 0
+        """The process that connected first, or 0."""
         self._unusable_reason = ""
         self._lookups: Lookups | None = None
         self._pump: Pump[ServerFrame] | None = None
@@ -63,6 +64,7 @@ class Connections:
             if (unusable := self.unusable) is not None:
                 raise unusable
             self.check_loop()
+            self._process = current_process()
             connect, lookups = self._environment.connect, self._start_lookups()
             pump = Pump(self._dispatcher, connect, "KV/Session", ServerFrame, lookups)
             self._pump = pump
@@ -79,6 +81,7 @@ class Connections:
             if (unusable := self.unusable) is not None:
                 raise unusable
             self.check_loop()
+            self._process = current_process()
             connect, lookups = self._environment.connect, self._start_lookups()
             pump = Pump(self.watches, connect, "KV/Watch", WatchedFrame, lookups)
             self._watch_pump = pump
@@ -105,6 +108,9 @@ class Connections:
         """
         pump = self._pump or self._watch_pump
         if pump is None or not pump.loop.is_closed():
+            return
+        if self.is_inherited:  # forked without hooks
+            self.become_inherited()
             return
         self._pump = self._watch_pump = self._lookups = None
         self.background_calls.clear()
@@ -202,18 +208,19 @@ class Connections:
         """Make this client unusable in a forked child process. The connections inherited from the
         parent stay referenced, but the child never uses them.
         """
-        self._unusable_reason = (
-            "this client was created before a fork, in another process; create a new one in the "
-            "child"
-        )
-        self.is_inherited = True
-        self._inherited = (self._pump, self._watch_pump, self._lookups)
+        self._unusable_reason = INHERITED
+        self._inherited += (self._pump, self._watch_pump, self._lookups)
         self._pump = self._watch_pump = self._lookups = None
 
     def check_process(self) -> None:
         """Raise `ClientClosed` if the client was inherited through a fork."""
-        if self.is_inherited:
-            raise ClientClosed(self._unusable_reason)
+        if self._process != current_process() and self._process:
+            raise ClientClosed(INHERITED)
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the client connected in an ancestor of this process."""
+        return self._process not in (0, current_process())
 
     @property
     def unusable(self) -> ClientClosed | None:
@@ -228,7 +235,8 @@ _all: "weakref.WeakSet[Connections]" = weakref.WeakSet()
 
 def _after_fork() -> None:
     for connections in list(_all):
-        connections.become_inherited()
+        if connections.is_inherited:
+            connections.become_inherited()
 
 
 if hasattr(os, "register_at_fork"):

@@ -87,6 +87,11 @@ class Login:
         self._renewal: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self._is_closed = False
 
+    def copy(self) -> "Login":
+        """Return the same credentials, without the state of any login."""
+        given = self._token if self._ends_at == float("inf") else ""
+        return Login(self.user, self.password, given, self._password_file)
+
     async def token(self, address: str, dial: DialPlain) -> str:
         """Return the credentials for a connection to `address`. Log in first if the client has no
         valid token, and raise StreamBroken if that fails.

@@ -9,28 +9,25 @@ The thread then cannot know whether its last request to start or abandon a `Loop
 These requests are therefore idempotent, so that they are safe to repeat.
 
 This module uses no locks, because a signal handler may use the client that it interrupted, which
-would deadlock. Work reaches the event loop through a private queue and socket.
-`call_soon_threadsafe` is not used, because it would swallow a `TimeoutError` that a signal handler
-raises.
+would deadlock.
 """
 
 import asyncio
 import contextvars
 import inspect
-import os
-import socket
 import sys
-import threading
+import warnings
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import Future
-from contextlib import suppress
-from queue import Empty, SimpleQueue
+from functools import partial
+from types import FrameType
 from typing import Any, Generic, TypeVar
 
 from kvorum._errors import ClientClosed
 from kvorum._io.caller import ignore_error
-from kvorum._io.connections import Connections
-from kvorum_proto.clock import boot_time
+from kvorum._io.green import Inbox, create_hub, current_greenlet, thread_id, thread_or_greenlet
+from kvorum._io.loop_runner import LoopRunner
+from kvorum._io.process import INHERITED, UWSGI_WARNING, current_process, is_unsafe_uwsgi_master
 
 T = TypeVar("T")
 
@@ -38,7 +35,6 @@ WAIT_SECONDS = 0.5
 """How often a waiting thread wakes up to run signal handlers. A signal does not interrupt a wait on
 Windows, nor anywhere if it arrives just before the wait.
 """
-WAKES_MAX = 4096
 
 Work = Callable[[], Coroutine[Any, Any, T]]
 
@@ -50,9 +46,13 @@ class LoopCall(Generic[T]):
     unless `work` returned False.
     """
 
-    def __init__(self, loop: "LoopThread", work: Work[T], undo: Work[object] | None = None) -> None:
+    def __init__(
+        self, loop: LoopRunner, work: Work[T] | None, undo: Work[object] | None = None
+    ) -> None:
         self.loop = loop
-        self.thread = threading.current_thread()
+        self.owner = thread_or_greenlet()
+        self.thread_id = thread_id()
+        self.greenlet = current_greenlet()
         self.is_over = False
         self.has_failed = False
         self.is_settled = False
@@ -62,13 +62,21 @@ class LoopCall(Generic[T]):
         self._work: Work[T] | None = work
         self._undo = undo
         self._context = contextvars.copy_context()
-        self._callbacks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._callbacks: Inbox[Callable[[], None]] = Inbox()
         """The queue of callbacks that the application's thread runs while it waits for a client
         method. A None item only wakes that thread, so that it checks whether the method has
         finished.
         """
         self._task: asyncio.Task[T] | None = None
         self._is_abandoned = False
+        self._start_error: Exception | None = None
+
+    def fail(self, error: Exception) -> None:
+        """End the call with `error`, because the loop could not be started."""
+        if self._task is None:
+            self._start_error = error
+            self._is_abandoned = self.has_failed = self.is_over = True
+            self._settle()
 
     def begin(self) -> None:
         """Start the asyncio task that does the work of a blocking client method. Do nothing if the
@@ -124,20 +132,18 @@ class LoopCall(Generic[T]):
 
         A thread that is blocked in a `Client` method calls this repeatedly until `is_over` is true.
         """
-        with suppress(Empty):
-            callback = self._callbacks.get(timeout=WAIT_SECONDS)
-            if callback is None:
-                self._callbacks.put(None)  # other threads may be waiting too
-            else:
-                callback()
+        callback = self._callbacks.get(WAIT_SECONDS)
+        if callback is not None:
+            callback()
+        elif self.is_over:
+            self._callbacks.put(None)  # other threads may be waiting too
 
     def wait_to_settle(self) -> None:
         """Block briefly to give the event loop time to clean up after an interrupted `Client`
         method, for example after Ctrl-C. The caller must repeat this until `is_settled` is true.
         """
-        with suppress(Empty):
-            # If this returns an application callback, discard it, because the call was abandoned.
-            self._callbacks.get(timeout=WAIT_SECONDS)
+        # If this returns an application callback, discard it, because the call was abandoned.
+        self._callbacks.get(WAIT_SECONDS)
 
     def delegate(self, callback: Callable[[], None]) -> None:
         """Queue `callback` so that it runs in the application's thread instead of the event loop's
@@ -149,6 +155,8 @@ class LoopCall(Generic[T]):
         """Return the result of this call's finished coroutine, or raise its exception. Raise
         `ClientClosed` if the coroutine was cancelled or did not finish.
         """
+        if self._start_error is not None:
+            raise self._start_error
         if not self.is_over or self._task is None or self._task.cancelled():
             raise ClientClosed("the client was closed during the call")
         return self._task.result()
@@ -164,19 +172,26 @@ def is_for_thread() -> bool:
     return _current_call.get(None) is not None
 
 
-def waiting_thread() -> threading.Thread | None:
-    """Return the thread whose `Client` call started the current coroutine, if there is one."""
+def calling_thread() -> object:
+    """Return the application's thread or greenlet for which the current code runs."""
     call = _current_call.get(None)
-    return None if call is None else call.thread
+    return thread_or_greenlet() if call is None else call.owner
 
 
-def current_owner() -> threading.Thread | asyncio.Task[Any]:
-    """Return the thread or task that called the current SDK method. It owns any lock that the
-    method acquires.
-    """
+def waiting_frame() -> FrameType | None:
+    """Return the frame that waits for the current coroutine in a `Client` call, if there is one."""
+    call = _current_call.get(None)
+    if call is None:
+        return None
+    running = sys._current_frames().get(call.thread_id)
+    return getattr(call.greenlet, "gr_frame", None) or running
+
+
+def current_owner() -> object:
+    """Return the thread, greenlet or task that called the SDK, and owns the locks it acquires."""
     call = _current_call.get(None)
     if call is not None:
-        return call.thread
+        return call.owner
     task = asyncio.current_task()
     assert task is not None, "methods of the SDK run in tasks"
     return task
@@ -189,97 +204,60 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
     """
 
     async def call(*args: Any, **kwargs: Any) -> Any:
-        ended: asyncio.Future[Future[Any]] = asyncio.get_running_loop().create_future()
-        outcome: Future[Any] = Future()
+        ended: asyncio.Future[tuple[Any, Exception | None]]
+        ended = asyncio.get_running_loop().create_future()
 
-        def report() -> None:
+        def report(result: Any, error: Exception | None) -> None:
             if not ended.done():
-                ended.set_result(outcome)
+                ended.set_result((result, error))
 
         def call_back() -> None:
             try:
-                result = function(*args, **kwargs)
+                outcome = partial(report, function(*args, **kwargs), None)
             except Exception as error:  # noqa: BLE001 - raised where the result is awaited
-                outcome.set_exception(error)
-            else:
-                outcome.set_result(result)
-            present.loop.post(report)
+                outcome = partial(report, None, error)
+            present.loop.post(outcome)
 
         present = _current_call.get()
         present.delegate(call_back)
-        result = (await ended).result()
+        result, error = await ended
+        if error is not None:
+            raise error
         return await result if inspect.isawaitable(result) else result
 
     return call
 
 
-class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `add_reader`
-    """An event loop whose timers also run while a test has frozen `time.monotonic`."""
-
-    def time(self) -> float:
-        return boot_time()
-
-    async def shutdown_default_executor(self, *timeout: Any, **options: Any) -> None:
-        with suppress(RuntimeError):  # Python 3.12 starts no threads during shutdown
-            await super().shutdown_default_executor(*timeout, **options)
-
-
 class LoopThread:
-    """The thread and event loop of a blocking client, shared by any number of threads. The
-    coroutine function `close` runs in the loop at shutdown.
+    """The event loop of a blocking client in one process, shared by any number of threads.
+
+    The first call starts it. Every blocking object refers to this one. After the last of them is
+    dropped, `close` runs in the loop as soon as `is_holding` returns False.
     """
 
-    def __init__(self, connections: Connections, close: Callable[[], Awaitable[None]]) -> None:
-        self._connections = connections
-        self._close_client = close
-        self._process = os.getpid()
-        self.calls: set[asyncio.Task[Any]] = set()
-        self.posted: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        """The callbacks that the loop runs when it is woken."""
-        self._waker, self._woken = socket.socketpair()
-        for end in (self._waker, self._woken):
-            end.setblocking(False)
-        self._closing = asyncio.Event()
-        self._is_closed = False
-        self._has_ended = False
-        """Whether the event loop's thread has finished. `Thread.is_alive()` is not used, because it
-        can report a live thread as dead after a signal has interrupted a call to it.
-        """
-        self._thread = threading.Thread(target=self._serve, name="kvorum client", daemon=True)
-        self._thread.start()
+    def __init__(
+        self, close: Callable[[], Awaitable[None]], is_holding: Callable[[], bool]
+    ) -> None:
+        self._runner = runner = LoopRunner(close)
+        self._is_holding = is_holding
+        self._finalizer: weakref.finalize[..., LoopThread] | None = None
+        self.process, self.calls, self.posted = runner.process, runner.calls, runner.posted
+        self.post, self.wake = runner.post, runner.wake
+        self.is_closed = False
+        self.warns_if_dropped = True
+        # The first call may come from an `atexit` handler, where Python 3.12 starts no threads.
+        if sys.version_info[:2] == (3, 12) and "uwsgi" not in sys.modules:
+            self._close_if_dropped(warn=False)
+            runner.start(lambda error: None)
 
-    # --- In the loop's thread ---
-
-    def _serve(self) -> None:
-        async def main() -> None:
-            asyncio.get_running_loop().add_reader(self._woken, self._run_posted)
-            self._run_posted()
-            await self._closing.wait()
-            await self._close_client()
-            for call in self.calls:  # these wait for something other than the cluster
-                call.cancel()
-            await asyncio.gather(*self.calls, return_exceptions=True)
-
-        try:
-            with asyncio.Runner(loop_factory=_EventLoop) as runner:
-                runner.run(main())
-        finally:
-            self._has_ended = True
-            self._waker.close()
-            self._woken.close()
-
-    def _run_posted(self) -> None:
-        with suppress(BlockingIOError):
-            self._woken.recv(WAKES_MAX)
-        with suppress(Empty):
-            while True:
-                asyncio.get_running_loop().call_soon(self.posted.get_nowait())
-
-    # --- In other threads ---
+    def _close_if_dropped(self, *, warn: bool) -> "weakref.finalize[..., LoopThread]":
+        finalizer = weakref.finalize(self, _dropped, self._runner, self._is_holding, warn)
+        finalizer.atexit = False
+        return finalizer
 
     def close(self) -> None:
         """Close the client, end all calls and stop the thread. Idempotent."""
-        self._is_closed = True
+        self.is_closed = True
         try:
             self._end()
         except BaseException:  # an interrupt; a second one does not wait
@@ -287,10 +265,20 @@ class LoopThread:
             raise
 
     def _end(self) -> None:
-        self.posted.put(self._closing.set)
+        runner = self._runner
+        self.posted.put(runner.closing.set)
         self.wake()
-        if not (self._is_gone or self.is_current):
-            self._thread.join()
+        if self._finalizer is not None:
+            self._finalizer.detach()
+        while runner.thread and not (runner.is_gone or self.is_current):
+            runner.ended.get(WAIT_SECONDS)
+
+    def create(self, make: Callable[[], T]) -> T:
+        """Run the constructor `make` in the current thread, without starting the loop."""
+        self._check_open()
+        context = contextvars.copy_context()
+        context.run(_current_call.set, LoopCall(self._runner, None))
+        return context.run(make)
 
     def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
         """Run `work` in the loop's thread, and return its result.
@@ -312,7 +300,8 @@ class LoopThread:
                     # must be the first call: another signal may be pending
                     self.posted.put(call.abandon)
                     self.wake()
-                    while not (call.is_settled or self._is_gone):
+                    while not (call.is_settled or self._runner.is_gone):
+                        self._ensure_started(call)
                         call.wait_to_settle()
                 finally:
                     self.wake()
@@ -322,7 +311,7 @@ class LoopThread:
         """Return a handle to start, wait for or abandon `work`. `undo` runs if `work` succeeds but
         the handle is abandoned.
         """
-        return LoopCall(self, work, undo)
+        return LoopCall(self._runner, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:
         """Block the current thread until the coroutine of `call` finishes or the event loop stops.
@@ -334,42 +323,51 @@ class LoopThread:
         self._wait(call)
 
     def _wait(self, call: LoopCall[Any]) -> None:
+        if self._finalizer is None:
+            self._finalizer = self._close_if_dropped(warn=self.warns_if_dropped)
+            if is_unsafe_uwsgi_master():
+                warnings.warn(UWSGI_WARNING, RuntimeWarning, stacklevel=1)
+        if call.greenlet is not None:  # the patches may be newer than the thread
+            create_hub()
         self.post(call.begin)
-        while not (call.is_over or self._is_gone):
+        while not (call.is_over or self._runner.is_gone):
+            self._ensure_started(call)
             call.run_callbacks()
+
+    def _ensure_started(self, call: LoopCall[Any]) -> None:
+        if not self._runner.thread:
+            # The thread keeps its arguments alive, and a call can refer to the client.
+            reference = weakref.ref(call)
+
+            def failed(error: Exception) -> None:
+                if (first := reference()) is not None:
+                    first.fail(error)
+
+            self._runner.start(failed)
 
     @property
     def is_current(self) -> bool:
         """Whether the current thread is the loop's thread."""
-        return threading.current_thread() is self._thread
-
-    @property
-    def _is_gone(self) -> bool:
-        """Whether the event loop can no longer run calls: it has stopped, the interpreter is
-        exiting, or this process is a forked child.
-        """
-        return self._has_ended or sys.is_finalizing() or os.getpid() != self._process
+        return self._runner.thread.get("id") == thread_id() and not self._runner.is_gone
 
     def _check(self) -> None:
         if self.is_current:
             raise RuntimeError(
                 "a blocking method cannot be called from the client's event loop: it would deadlock"
             )
-        if (unusable := self._connections.unusable) is not None:
-            raise unusable
-        if self._is_closed:
+        self._check_open()
+
+    def _check_open(self) -> None:
+        if self.is_closed:
             raise ClientClosed("the client is closed; create a new one")
+        if self.process != current_process():
+            raise ClientClosed(INHERITED)
 
-    def post(self, callback: Callable[[], object]) -> None:
-        """Schedule `callback` in the loop, unless the loop stops first. Thread-safe."""
-        self.posted.put(callback)
-        self.wake()
 
-    def wake(self) -> None:
-        try:
-            self._waker.send(b"\0")
-        except BlockingIOError:  # the socket is full of pending wake-ups
-            pass
-        except OSError:
-            if not self._is_gone:  # raised by a signal handler
-                raise
+def _dropped(runner: LoopRunner, is_holding: Callable[[], bool], warn: bool) -> None:
+    if runner.is_gone or not runner.thread:
+        return
+    runner.post(partial(runner.close_when_idle, is_holding))
+    if warn and not is_holding():
+        message = "unclosed kvorum.Client; reuse one client, or close it with close() or 'with'"
+        warnings.warn(message, ResourceWarning, stacklevel=3)

@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Iterable
+from contextvars import Context
 from functools import partial
 from threading import get_ident
 from typing import Generic, Protocol, TypeVar
@@ -192,6 +193,8 @@ class Pump(Generic[Frame]):
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self._thread = get_ident()
+        self._context = Context()
+        """Keeps connections from retaining a caller's variables, which may refer to the client."""
         self._core: Core[Frame] = core
         self._connect = connect
         self._method = method
@@ -215,7 +218,7 @@ class Pump(Generic[Frame]):
         self.check_loop()
         if not self._flush_due:
             self._flush_due, self._flush_due_at = True, self.loop.time()
-            self.loop.call_soon(self._flush)
+            self.loop.call_soon(self._flush, context=self._context)
 
     def give_head_start(self) -> None:
         """Send the queued requests now, instead of at the end of this event loop iteration.

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from types import FrameType
 
-from kvorum._io.loop_thread import waiting_thread
+from kvorum._io.loop_thread import waiting_frame
 from kvorum._types import Bytes
 
 
@@ -22,9 +22,7 @@ def prepare_warning(message: str) -> Callable[[], None]:
     """Return a function that issues a `UserWarning` for the application's current source line."""
     # The `stacklevel` argument of `warnings.warn` cannot find that line, because a method of the
     # blocking client runs in another thread.
-    frame = sys._getframe()
-    if (thread := waiting_thread()) is not None:
-        frame = sys._current_frames().get(thread.ident or 0, frame)
+    frame = waiting_frame() or sys._getframe()
     # A waiting thread can be inside a function of the standard library that the SDK has called.
     while frame.f_back is not None and not _is_in_sdk(frame):
         frame = frame.f_back

@@ -71,6 +71,10 @@ class LeaseKeeper:
         self._is_closed = False
         caller.connections.on_new_loop = self._on_new_loop
 
+    def is_renewing(self) -> bool:
+        """Return whether the client holds any lease. Thread-safe."""
+        return bool(self._renewals)
+
     def new_id(self) -> int:
         """Return a random id for a new lease."""
         if self._is_closed:

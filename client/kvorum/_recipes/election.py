@@ -16,8 +16,8 @@ from kvorum._blocking import (
     acquiring,
     attribute,
     blocking,
+    factory,
     iterating,
-    plain,
     releasing,
 )
 from kvorum._io.tracing import traced
@@ -187,6 +187,6 @@ class BlockingElection(Blocking[Election]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    campaign = plain(Election.campaign, BlockingLeadership)
+    campaign = factory(Election.campaign, BlockingLeadership)
     leader = blocking(Election.leader)
     observe = iterating(Election.observe)

@@ -10,7 +10,6 @@ import asyncio
 import functools
 import inspect
 import sys
-import threading
 import warnings
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -26,7 +25,7 @@ from kvorum._blocking import (
     releasing,
 )
 from kvorum._errors import InvalidRequest, Locked, LockLost
-from kvorum._io.loop_thread import current_owner, waiting_thread
+from kvorum._io.loop_thread import calling_thread, current_owner
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.fence import Fence
@@ -164,7 +163,7 @@ class Lock:
         """
         if self._guarded is None:
             self._taken()
-        thread, inherited = waiting_thread() or threading.current_thread(), _task_holds.get()
+        thread, inherited = calling_thread(), _task_holds.get()
         holds = self._entered[:]
         if holds and self._is_reused:
             # A late write must not borrow the hold of the next thread or task.
@@ -462,7 +461,8 @@ def decorate_blocking(self: BlockingContext[Lock], function: F) -> F:
 
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:
-        with BlockingLock(self._original._for_call(), self._thread):
+        local = self._activate()
+        with BlockingLock(local._original._for_call(), local._thread):
             return function(*args, **kwargs)
 
     return cast("F", call)
@@ -472,7 +472,7 @@ class BlockingLock(BlockingContext[Lock]):
     """Blocking version of `Lock`, with the same methods and properties.
 
     Created by the methods of `Client` and its objects; do not construct it directly. A reentrant
-    lock belongs to a thread.
+    lock belongs to a thread or greenlet.
     """
 
     held = attribute(Lock.held)

@@ -622,7 +622,7 @@ def blocking_run_as_leader(
 
     def with_twin(leadership: Leadership) -> T:
         try:
-            return function(BlockingLeadership(leadership, self._thread))
+            return function(BlockingLeadership(leadership, self._local()._thread))
         except Exception as error:
             # If the cleanup after Ctrl-C or `sys.exit` fails, the job must not start again.
             if (interrupt := underlying_interrupt(error)) is not None:

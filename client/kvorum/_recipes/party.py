@@ -19,8 +19,8 @@ from kvorum._blocking import (
     BlockingContext,
     attribute,
     blocking,
+    factory,
     iterating,
-    plain,
 )
 from kvorum._errors import ClientClosed, InvalidRequest, KvorumError
 from kvorum._kv.reentry_check import ReentryCheck
@@ -212,6 +212,6 @@ class BlockingParty(Blocking[Party]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    join = plain(Party.join, BlockingPresence)
+    join = factory(Party.join, BlockingPresence)
     members = blocking(Party.members)
     observe = iterating(Party.observe)

@@ -10,7 +10,7 @@ A read lock cannot be upgraded to a write lock, because two upgrading readers wo
 
 from functools import partial
 
-from kvorum._blocking import Blocking, plain
+from kvorum._blocking import Blocking, factory
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import BlockingLock, Lock
 from kvorum._recipes.wait_queue import WaitQueue
@@ -81,5 +81,5 @@ class BlockingReadWriteLock(Blocking[ReadWriteLock]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    read = plain(ReadWriteLock.read, BlockingLock)
-    write = plain(ReadWriteLock.write, BlockingLock)
+    read = factory(ReadWriteLock.read, BlockingLock)
+    write = factory(ReadWriteLock.write, BlockingLock)

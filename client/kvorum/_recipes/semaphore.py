@@ -6,7 +6,7 @@ exceeds the largest value in use, so the value can be changed while clients are 
 
 from functools import partial
 
-from kvorum._blocking import Blocking, plain
+from kvorum._blocking import Blocking, factory
 from kvorum._errors import InvalidRequest
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import BlockingLock, Lock
@@ -65,4 +65,4 @@ class BlockingSemaphore(Blocking[Semaphore]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
-    permit = plain(Semaphore.permit, BlockingLock)
+    permit = factory(Semaphore.permit, BlockingLock)

@@ -18,7 +18,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
-from kvorum._blocking import BlockingContext, attribute, blocking, iterating
+from kvorum._blocking import Reopening, attribute, blocking, iterating
 from kvorum._errors import (
     ClientClosed,
     Compacted,
@@ -52,7 +52,8 @@ class View(Mapping[bytes, Item]):
 
     If the user loses read permission or is deleted, the updates stop permanently. Every access to
     the items then raises `PermissionDenied` or `Unauthenticated` until the view is left. In a
-    forked child, which receives no updates, every access raises `ClientClosed`.
+    forked child, the first access reloads a view of `Client`; one of `AsyncClient` raises
+    `ClientClosed`.
     """
 
     def __init__(
@@ -298,7 +299,7 @@ class KeyWithItem(bytes):
     item: Item
 
 
-class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
+class BlockingView(Reopening[View], Mapping[bytes, Item]):
     """Blocking version of `View`, with the same methods and properties.
 
     Created by the methods of `Client` and its objects; do not construct it directly.
@@ -313,14 +314,20 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
     wait_for = blocking(View.wait_for)
     changes = iterating(View.changes)
 
+    def _is_open(self) -> bool:
+        return self._original._follower is not None and not self._original._is_closed
+
+    def _mark_closed(self) -> None:
+        self._original._is_closed = True
+
     def __getitem__(self, key: Bytes) -> Item:
-        return key.item if isinstance(key, KeyWithItem) else self._original[key]
+        return key.item if isinstance(key, KeyWithItem) else self._state()._original[key]
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._original)
+        return iter(self._state()._original)
 
     def __len__(self) -> int:
-        return len(self._original)
+        return len(self._state()._original)
 
     def keys(self) -> KeysView[bytes]:
         """Return a snapshot of the keys in this view.
@@ -356,7 +363,7 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
                     b"config/color": b"red"
                 }
         """
-        return self._original._readable_items().copy().items()
+        return self._state()._original._readable_items().copy().items()
 
     def values(self) -> ValuesView[Item]:
         """Return a snapshot of the `Item` (value and metadata) of every key in this view.
@@ -370,7 +377,7 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
             with kv.view(prefix="config/") as config:
                 assert [item.value for item in config.values()] == [b"red"]
         """
-        return self._original._readable_items().copy().values()
+        return self._state()._original._readable_items().copy().values()
 
 
 def _apply(items: dict[bytes, Item], event: Event) -> None:

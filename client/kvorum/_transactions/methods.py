@@ -268,7 +268,7 @@ def blocking_run_transaction(
     """
 
     def with_twin(t: Transaction) -> T:
-        return function(BlockingTransaction(t, self._thread))
+        return function(BlockingTransaction(t, self._local()._thread))
 
     # `_blocking` runs the function in the caller's thread and makes it awaitable.
     awaitable = cast("Callable[[Transaction], Awaitable[T]]", with_twin)

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import update_wrapper
 from typing import Any, Generic, Literal, SupportsIndex, TypeVar, cast
 
-from kvorum._blocking import Blocking, blocking, iterating, plain
+from kvorum._blocking import Blocking, blocking, factory, iterating, plain
 from kvorum._kv.fence import Holding
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.watch import Places
@@ -388,7 +388,7 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
     update = blocking(TypedClient[T].update)
     scan = iterating(TypedClient[T].scan)
     watch = plain(TypedClient[T].watch, BlockingTypedWatch)
-    view = plain(TypedClient[T].view, BlockingTypedView)
+    view = factory(TypedClient[T].view, BlockingTypedView)
     transaction = plain(TypedClient[T].transaction, BlockingTypedTransaction)
 
     def run_transaction(
@@ -403,7 +403,7 @@ class BlockingTypedClient(Blocking[TypedClient[T]]):
         """Run the synchronous `function` in a transaction, and retry it after conflicts."""
 
         def with_twin(t: TypedTransaction[T]) -> R:
-            return function(BlockingTypedTransaction(t, self._thread))
+            return function(BlockingTypedTransaction(t, self._local()._thread))
 
         # `_blocking` runs the function in the caller's thread and makes it awaitable.
         awaitable = cast("Callable[[TypedTransaction[T]], Awaitable[R]]", with_twin)

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mappin
 from types import TracebackType
 from typing import Self, TypeVar
 
-from kvorum._blocking import BlockingContext, attribute, blocking, iterating
+from kvorum._blocking import Reopening, attribute, blocking, iterating
 from kvorum._recipes.view import BlockingView, KeyWithItem, View
 from kvorum._typed.values import Codec, TypedItem
 from kvorum._types import Bytes, Duration, Item
@@ -113,7 +113,7 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
         return self._view.changes()
 
 
-class BlockingTypedView(BlockingContext[TypedView[T]], Mapping[bytes, TypedItem[T]]):
+class BlockingTypedView(Reopening[TypedView[T]], Mapping[bytes, TypedItem[T]]):
     """Blocking version of `TypedView`, with the same methods and properties.
 
     Created by `BlockingTypedClient.view`; do not construct it directly. The view can change while a
@@ -126,16 +126,22 @@ class BlockingTypedView(BlockingContext[TypedView[T]], Mapping[bytes, TypedItem[
     wait_for = blocking(TypedView[T].wait_for)
     changes = iterating(TypedView[T].changes)
 
+    def _is_open(self) -> bool:
+        return self._original._view._follower is not None and not self._original._view._is_closed
+
+    def _mark_closed(self) -> None:
+        self._original._view._is_closed = True
+
     def __getitem__(self, key: Bytes) -> TypedItem[T]:
         if isinstance(key, KeyWithItem):
-            return self._original._typed(key.item)
-        return self._original[key]
+            return self._state()._original._typed(key.item)
+        return self._state()._original[key]
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._original)
+        return iter(self._state()._original)
 
     def __len__(self) -> int:
-        return len(self._original)
+        return len(self._state()._original)
 
     def keys(self) -> KeysView[bytes]:
         """Return a snapshot of the keys in this view.
@@ -149,7 +155,7 @@ class BlockingTypedView(BlockingContext[TypedView[T]], Mapping[bytes, TypedItem[
             with kv.typed(JSON).view(key="size") as view:
                 assert dict(view)[b"size"].value == 3
         """
-        return BlockingView(self._original._view, self._thread).keys()
+        return BlockingView(self._state()._original._view, self._thread).keys()
 
     def items(self) -> ItemsView[bytes, TypedItem[T]]:
         """Return a snapshot of this view as `(key, TypedItem)` pairs.
@@ -160,7 +166,7 @@ class BlockingTypedView(BlockingContext[TypedView[T]], Mapping[bytes, TypedItem[
             with kv.typed(JSON).view(key="size") as view:
                 assert [(key, item.value) for key, item in view.items()] == [(b"size", 3)]
         """
-        return self._original._snapshot().items()
+        return self._state()._original._snapshot().items()
 
     def values(self) -> ValuesView[TypedItem[T]]:
         """Return a snapshot of the `TypedItem` of every key in this view.
@@ -171,4 +177,4 @@ class BlockingTypedView(BlockingContext[TypedView[T]], Mapping[bytes, TypedItem[
             with kv.typed(JSON).view(key="size") as view:
                 assert [item.value for item in view.values()] == [3]
         """
-        return self._original._snapshot().values()
+        return self._state()._original._snapshot().values()

@@ -7,12 +7,10 @@ from collections.abc import Mapping
 from contextlib import closing
 from types import MappingProxyType
 
-from kvorum._blocking import Blocking
 from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
 from kvorum._core.log import SILENT
 from kvorum._io.environment import Environment
-from kvorum._io.loop_thread import LoopThread
 
 
 class IsolatedAsyncClient(AsyncClient):
@@ -27,7 +25,7 @@ class IsolatedClient(Client):
     """
 
     def __init__(self, client: IsolatedAsyncClient) -> None:
-        Blocking.__init__(self, client, LoopThread(client._caller.connections, client.close))
+        self._wrap(client)
 
 
 class _SilentAsyncClient(IsolatedAsyncClient):

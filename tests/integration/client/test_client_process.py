@@ -35,12 +35,11 @@ def output_of(code: str, *arguments: str) -> str:
     return done.stdout + done.stderr
 
 
-def test_blocking_handles_after_fork_work_only_in_parent(cluster: Cluster) -> None:
+def test_blocking_holds_and_watches_after_fork_work_only_in_parent(cluster: Cluster) -> None:
     code = """
     def check():
         for one in (view, typed):
-            for read in (lambda: one["k"], lambda: "k" in one, lambda: len(one), one.items):
-                assert is_rejected(read)
+            assert list(one) == [b"k"]
         assert is_rejected(watch.next)
         assert not lock.held and not leader.held
         assert lock.remaining == leader.remaining == job.remaining == 0

@@ -7,8 +7,6 @@ calls, event loops, threads and forks. Request semantics are tested elsewhere wi
 import asyncio
 import contextlib
 import socket
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Awaitable
 
 import pytest
@@ -338,22 +336,6 @@ async def test_blocking_client_works_from_worker_thread() -> None:
 
     async with serving(Node()) as address:
         await asyncio.to_thread(use, address)
-
-
-def test_client_in_forked_child_raises_client_closed() -> None:
-    script = """
-import os, kvorum
-kv = kvorum.Client("n1:1")
-child = os.fork()
-if child:
-    os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
-try:
-    kv.get("k")
-except kvorum.ClientClosed as error:
-    os._exit(7 if "fork" in str(error) else 1)
-os._exit(1)
-"""
-    assert subprocess.run([sys.executable, "-c", script], timeout=60, check=False).returncode == 7
 
 
 def test_invalid_client_options_are_rejected() -> None:

@@ -1,0 +1,120 @@
+"""Support for gevent and eventlet, which replace threads with greenlets.
+
+The client's event loop needs an operating-system thread. In a greenlet, it would be visible to all
+other greenlets, and would stop renewing leases during a blocking C call. An application can apply
+the patches at any time, so nothing here caches whether it has.
+"""
+
+import importlib
+import sys
+import threading
+from _queue import Empty, SimpleQueue  # gevent replaces `queue.SimpleQueue`
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T")
+
+POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.0005, 0.02
+
+
+def _library() -> Any:
+    """Return the package that has patched the standard library, or None."""
+    # Another thread may be in the middle of importing these modules.
+    if getattr(sys.modules.get("gevent.monkey"), "saved", None):
+        return sys.modules["gevent"]
+    if getattr(sys.modules.get("eventlet.patcher"), "already_patched", None):
+        return sys.modules["eventlet"]
+    return None
+
+
+def unpatched(module: str, name: str) -> Any:
+    """Return an attribute of a standard module as it was before any patching."""
+    library = _library()
+    if library is None:
+        return getattr(importlib.import_module(module), name)
+    if library.__name__ == "gevent":
+        return library.monkey.get_original(module, name)
+    return getattr(library.patcher.original(module), name)
+
+
+thread_id: Callable[[], int] = unpatched("_thread", "get_ident")
+start_thread: Callable[..., int] = unpatched("_thread", "start_new_thread")
+
+
+def current_greenlet() -> Any:
+    """Return the running greenlet, or None if the standard library is not patched."""
+    library = _library()
+    return None if library is None else library.getcurrent()
+
+
+def thread_or_greenlet() -> object:
+    """Return the caller. A main greenlet counts as its thread, as it did before patching."""
+    greenlet = current_greenlet()
+    return threading.current_thread() if greenlet is None or greenlet.parent is None else greenlet
+
+
+def create_hub() -> None:
+    """Create gevent's hub for the caller before the loop's thread needs one. Two threads that
+    create the first hubs concurrently can deadlock on an import.
+    """
+    if (library := _library()) is not None and library.__name__ == "gevent":
+        library.get_hub()
+
+
+def clean_up_thread() -> None:
+    """Free what libraries have created for a thread of `start_thread` that is about to end."""
+    # Before Python 3.13, `threading` lists a foreign thread forever once that has logged.
+    getattr(threading, "_active", {}).pop(threading.get_ident(), None)
+    if (library := _library()) is not None and library.__name__ == "gevent":
+        library.get_hub().destroy()
+
+
+class Inbox(Generic[T]):
+    """A reentrant queue between threads. Waiting for it lets other greenlets run."""
+
+    __slots__ = ("_items", "_wakers")
+
+    def __init__(self) -> None:
+        self._items: SimpleQueue[T | None] = SimpleQueue()
+        self._wakers: list[Callable[[], object]] = []
+
+    def put(self, item: T | None) -> None:
+        self._items.put(item)
+        for wake in self._wakers[:]:
+            wake()
+
+    def get(self, seconds: float) -> T | None:
+        """Return the next item, or None after at most about `seconds`."""
+        library = _library()
+        try:
+            if library is None or not self._yield(library, seconds):
+                return self._items.get(timeout=seconds)
+            return self._items.get_nowait()
+        except Empty:
+            return None
+
+    def _yield(self, library: Any, seconds: float) -> bool:
+        """Run other greenlets until there is an item. Return False in the hub, which cannot yield
+        but may run signal handlers and finalizers.
+        """
+        if library.__name__ == "eventlet":
+            if library.getcurrent() is library.hubs.get_hub().greenlet:
+                return False
+            pause = POLL_SECONDS_MIN
+            while self._items.empty() and seconds > 0:  # other threads cannot wake this hub
+                library.sleep(pause)
+                seconds, pause = seconds - pause, min(2 * pause, POLL_SECONDS_MAX)
+            return True
+        hub = library.get_hub()
+        if library.getcurrent() is hub:
+            return False
+        arrived = importlib.import_module("gevent.event").Event()
+        wake = partial(hub.loop.run_callback_threadsafe, arrived.set)
+        self._wakers.append(wake)
+        try:
+            if self._items.empty():
+                arrived.wait(seconds)
+        finally:
+            self._wakers.remove(wake)
+        return True
