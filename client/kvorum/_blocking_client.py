@@ -180,6 +180,8 @@ class Client(Blocking[AsyncClient]):
     remove_member = blocking(AsyncClient.remove_member)
     drain_member = blocking(AsyncClient.drain_member)
     move_member = blocking(AsyncClient.move_member)
+    limits = blocking(AsyncClient.limits)
+    raise_limits = blocking(AsyncClient.raise_limits)
     set_replicas = blocking(AsyncClient.set_replicas)
     raise_level = blocking(AsyncClient.raise_level)
     accounts = blocking(AsyncClient.accounts)

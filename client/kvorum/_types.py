@@ -566,6 +566,27 @@ class Partition:
 
 
 @dataclass(frozen=True, slots=True)
+class LimitUsage:
+    """A limit and its use.
+
+    Returned by `AsyncClient.limits`; users do not construct it.
+
+    Attributes:
+        name: The server option, or `"connections"` for a node's share of its file descriptors.
+        limit: The value, in the unit of the option.
+        used: The use, or None if it is unknown or the limit is not a shared capacity.
+        node: The name of the reporting node.
+        group: The partition, 0 if the node leads none, or None for a limit of the node.
+    """
+
+    name: str
+    limit: int
+    used: int | None
+    node: str
+    group: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class ReplicaStatus:
     """One voter or learner in the configuration of a Raft group.
 
@@ -829,6 +850,8 @@ class NodeStatus:
     """The size of the database files that count against the quota; 0 before release 0.3.0."""
     storage_quota_exceeded: bool = False
     """Whether the partitions that the node leads reject writes that add data."""
+    limits: tuple[LimitUsage, ...] = ()
+    """The limits and their use; empty before release 0.5."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.

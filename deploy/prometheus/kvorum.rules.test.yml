@@ -195,6 +195,20 @@ tests:
           - {labels: '{alertname="KvorumQuotaExceeded", severity="critical", job="kvorum", instance="n2"}', value: 1}
       - {expr: *now, eval_time: 3h45m, exp_samples: []}
 
+  - name: a limit is nearly reached, the leader changes, and the limit is raised
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_limit_used{job="kvorum", instance="n1", limit="leases_max"}', values: "80x99 stale"}
+      - {series: 'kvorum_limit_capacity{job="kvorum", instance="n1", limit="leases_max"}', values: "100x99 stale"}
+      - {series: 'kvorum_limit_used{job="kvorum", instance="n2", limit="leases_max"}', values: "_x100 80x135"}
+      - {series: 'kvorum_limit_capacity{job="kvorum", instance="n2", limit="leases_max"}', values: "_x100 100x114 101x20"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumLimitNearlyReached", severity="warning", job="kvorum", limit="leases_max"}', value: 1}
+      - {expr: *now, eval_time: 3h45m, exp_samples: []}
+
   - name: full and slow disks
     interval: 1m
     input_series:

@@ -247,6 +247,17 @@ groups:
             Writes that add data are rejected at 100%. Delete keys, shorten the history, or raise
             storage_quota_bytes.
           manual: docs/operate/disk-space.md#storage-quota
+      - alert: KvorumLimitNearlyReached
+        # Without the instance, so that a leader change does not restart the alert.
+        expr: max by (job, limit) (kvorum_limit_used / kvorum_limit_capacity) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the limit {{ $labels.limit }} is in use"
+          description: >-
+            Requests that need more are rejected at 100%. 'kvorum doctor' names the partition or
+            node, and how to raise the limit.
+          manual: docs/operate/configuration.md#cluster-limits
       - alert: KvorumSlowSyncs
         expr: job_instance:kvorum_log_sync_duration_seconds:p99_5m > 0.1
         for: 10m

@@ -129,7 +129,7 @@ class MemberStatus(_message.Message):
     def __init__(self, identity: _Optional[int] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., connected: bool = ..., learner: bool = ..., leaving: bool = ..., expected: bool = ..., replaces: _Optional[str] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., round_trip_ms: _Optional[float] = ..., silent_seconds: _Optional[float] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("cluster_id", "identity", "name", "version", "protocol", "level", "groups", "members", "disk_bytes", "disk_free_bytes", "resident_bytes", "uptime_seconds", "loop_lag_ms", "alarms", "table", "log_bytes", "state_bytes", "client_streams", "watches", "answered", "dns_answered", "dns_limited", "dns_malformed", "in_flight", "write_pressure", "activity", "election_timeout_ms", "open_files", "open_files_max", "compiled", "wall_time", "clock_steps", "certificate_ends", "ca_ends", "certificate_begins", "ca_begins", "certificate_serial", "accepts_plaintext", "auth_enabled", "administrators", "etcd_tag", "storage_quota_bytes", "storage_used_bytes", "storage_quota_exceeded")
+    __slots__ = ("cluster_id", "identity", "name", "version", "protocol", "level", "groups", "members", "disk_bytes", "disk_free_bytes", "resident_bytes", "uptime_seconds", "loop_lag_ms", "alarms", "table", "log_bytes", "state_bytes", "client_streams", "watches", "answered", "dns_answered", "dns_limited", "dns_malformed", "in_flight", "write_pressure", "activity", "election_timeout_ms", "open_files", "open_files_max", "compiled", "wall_time", "clock_steps", "certificate_ends", "ca_ends", "certificate_begins", "ca_begins", "certificate_serial", "accepts_plaintext", "auth_enabled", "administrators", "etcd_tag", "storage_quota_bytes", "storage_used_bytes", "storage_quota_exceeded", "limits")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -174,6 +174,7 @@ class StatusResponse(_message.Message):
     STORAGE_QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     STORAGE_USED_BYTES_FIELD_NUMBER: _ClassVar[int]
     STORAGE_QUOTA_EXCEEDED_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     identity: int
     name: str
@@ -218,7 +219,20 @@ class StatusResponse(_message.Message):
     storage_quota_bytes: int
     storage_used_bytes: int
     storage_quota_exceeded: bool
-    def __init__(self, cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., protocol: _Optional[str] = ..., level: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., disk_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., resident_bytes: _Optional[int] = ..., uptime_seconds: _Optional[float] = ..., loop_lag_ms: _Optional[float] = ..., alarms: _Optional[_Iterable[str]] = ..., table: _Optional[_Union[_kv_pb2.PartitionTable, _Mapping]] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., client_streams: _Optional[int] = ..., watches: _Optional[int] = ..., answered: _Optional[int] = ..., dns_answered: _Optional[int] = ..., dns_limited: _Optional[int] = ..., dns_malformed: _Optional[int] = ..., in_flight: _Optional[int] = ..., write_pressure: _Optional[float] = ..., activity: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., election_timeout_ms: _Optional[int] = ..., open_files: _Optional[int] = ..., open_files_max: _Optional[int] = ..., compiled: bool = ..., wall_time: _Optional[float] = ..., clock_steps: _Optional[int] = ..., certificate_ends: _Optional[float] = ..., ca_ends: _Optional[float] = ..., certificate_begins: _Optional[float] = ..., ca_begins: _Optional[float] = ..., certificate_serial: _Optional[str] = ..., accepts_plaintext: bool = ..., auth_enabled: bool = ..., administrators: _Optional[int] = ..., etcd_tag: _Optional[str] = ..., storage_quota_bytes: _Optional[int] = ..., storage_used_bytes: _Optional[int] = ..., storage_quota_exceeded: bool = ...) -> None: ...
+    limits: _containers.RepeatedCompositeFieldContainer[LimitUsage]
+    def __init__(self, cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., protocol: _Optional[str] = ..., level: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., disk_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., resident_bytes: _Optional[int] = ..., uptime_seconds: _Optional[float] = ..., loop_lag_ms: _Optional[float] = ..., alarms: _Optional[_Iterable[str]] = ..., table: _Optional[_Union[_kv_pb2.PartitionTable, _Mapping]] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., client_streams: _Optional[int] = ..., watches: _Optional[int] = ..., answered: _Optional[int] = ..., dns_answered: _Optional[int] = ..., dns_limited: _Optional[int] = ..., dns_malformed: _Optional[int] = ..., in_flight: _Optional[int] = ..., write_pressure: _Optional[float] = ..., activity: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., election_timeout_ms: _Optional[int] = ..., open_files: _Optional[int] = ..., open_files_max: _Optional[int] = ..., compiled: bool = ..., wall_time: _Optional[float] = ..., clock_steps: _Optional[int] = ..., certificate_ends: _Optional[float] = ..., ca_ends: _Optional[float] = ..., certificate_begins: _Optional[float] = ..., ca_begins: _Optional[float] = ..., certificate_serial: _Optional[str] = ..., accepts_plaintext: bool = ..., auth_enabled: bool = ..., administrators: _Optional[int] = ..., etcd_tag: _Optional[str] = ..., storage_quota_bytes: _Optional[int] = ..., storage_used_bytes: _Optional[int] = ..., storage_quota_exceeded: bool = ..., limits: _Optional[_Iterable[_Union[LimitUsage, _Mapping]]] = ...) -> None: ...
+
+class LimitUsage(_message.Message):
+    __slots__ = ("name", "limit", "used", "group")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    USED_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    limit: int
+    used: int
+    group: int
+    def __init__(self, name: _Optional[str] = ..., limit: _Optional[int] = ..., used: _Optional[int] = ..., group: _Optional[int] = ...) -> None: ...
 
 class Activity(_message.Message):
     __slots__ = ("ended_seconds_ago", "seconds", "answered", "refused", "median_ms", "slow_ms", "slow_sync_ms")

@@ -79,7 +79,7 @@ UNAUTHENTICATED: ErrorCode
 UNCERTAIN: ErrorCode
 
 class Submission(_message.Message):
-    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "within", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas", "renew_tokens")
+    __slots__ = ("session", "sequence", "acknowledged_below", "principal", "auth_revision", "request", "must_yield", "may_reserve", "limits", "origin", "author", "within", "pre_commit", "confirm", "drop", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "hash_state", "lease_grant", "lease_revoke", "lease_keep_alive", "lease_expire", "prepare", "decide", "recover", "finish", "settle", "forget", "skip_revisions", "adopt_limits", "set_member", "raise_level", "add_member", "replace_member", "join_member", "promote_member", "remove_member", "report_group", "recover_cluster", "place_group", "drain_member", "add_user", "set_password", "remove_user", "add_role", "remove_role", "change_role", "set_auth", "set_token_key", "revoke_certificate", "rotate_token_key", "record_backup", "set_replicas", "renew_tokens", "raise_limits")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     ACKNOWLEDGED_BELOW_FIELD_NUMBER: _ClassVar[int]
@@ -115,6 +115,7 @@ class Submission(_message.Message):
     SETTLE_FIELD_NUMBER: _ClassVar[int]
     FORGET_FIELD_NUMBER: _ClassVar[int]
     SKIP_REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    ADOPT_LIMITS_FIELD_NUMBER: _ClassVar[int]
     SET_MEMBER_FIELD_NUMBER: _ClassVar[int]
     RAISE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     ADD_MEMBER_FIELD_NUMBER: _ClassVar[int]
@@ -139,6 +140,7 @@ class Submission(_message.Message):
     RECORD_BACKUP_FIELD_NUMBER: _ClassVar[int]
     SET_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     RENEW_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    RAISE_LIMITS_FIELD_NUMBER: _ClassVar[int]
     session: int
     sequence: int
     acknowledged_below: int
@@ -174,6 +176,7 @@ class Submission(_message.Message):
     settle: Settle
     forget: Forget
     skip_revisions: SkipRevisions
+    adopt_limits: RaiseLimits
     set_member: SetMember
     raise_level: RaiseLevel
     add_member: AddMember
@@ -198,7 +201,8 @@ class Submission(_message.Message):
     record_backup: RecordBackup
     set_replicas: SetReplicas
     renew_tokens: RenewTokens
-    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., may_reserve: bool = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ...) -> None: ...
+    raise_limits: RaiseLimits
+    def __init__(self, session: _Optional[int] = ..., sequence: _Optional[int] = ..., acknowledged_below: _Optional[int] = ..., principal: _Optional[int] = ..., auth_revision: _Optional[int] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., must_yield: bool = ..., may_reserve: bool = ..., limits: _Optional[_Union[UserLimits, _Mapping]] = ..., origin: _Optional[str] = ..., author: _Optional[int] = ..., within: _Optional[_Union[TransactionId, _Mapping]] = ..., pre_commit: _Optional[_Union[PreCommit, _Mapping]] = ..., confirm: _Optional[_Union[Confirm, _Mapping]] = ..., drop: _Optional[_Union[Drop, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., delete: _Optional[_Union[Delete, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRange, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., increment: _Optional[_Union[Increment, _Mapping]] = ..., compact: _Optional[_Union[Compact, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpen, _Mapping]] = ..., session_close: _Optional[_Union[SessionClose, _Mapping]] = ..., hash_state: _Optional[_Union[HashState, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevoke, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAlive, _Mapping]] = ..., lease_expire: _Optional[_Union[LeaseExpire, _Mapping]] = ..., prepare: _Optional[_Union[Prepare, _Mapping]] = ..., decide: _Optional[_Union[Decide, _Mapping]] = ..., recover: _Optional[_Union[Recover, _Mapping]] = ..., finish: _Optional[_Union[Finish, _Mapping]] = ..., settle: _Optional[_Union[Settle, _Mapping]] = ..., forget: _Optional[_Union[Forget, _Mapping]] = ..., skip_revisions: _Optional[_Union[SkipRevisions, _Mapping]] = ..., adopt_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ..., set_member: _Optional[_Union[SetMember, _Mapping]] = ..., raise_level: _Optional[_Union[RaiseLevel, _Mapping]] = ..., add_member: _Optional[_Union[AddMember, _Mapping]] = ..., replace_member: _Optional[_Union[ReplaceMember, _Mapping]] = ..., join_member: _Optional[_Union[JoinMember, _Mapping]] = ..., promote_member: _Optional[_Union[PromoteMember, _Mapping]] = ..., remove_member: _Optional[_Union[RemoveMember, _Mapping]] = ..., report_group: _Optional[_Union[ReportGroup, _Mapping]] = ..., recover_cluster: _Optional[_Union[RecoverCluster, _Mapping]] = ..., place_group: _Optional[_Union[PlaceGroup, _Mapping]] = ..., drain_member: _Optional[_Union[DrainMember, _Mapping]] = ..., add_user: _Optional[_Union[AddUser, _Mapping]] = ..., set_password: _Optional[_Union[SetPassword, _Mapping]] = ..., remove_user: _Optional[_Union[RemoveUser, _Mapping]] = ..., add_role: _Optional[_Union[AddRole, _Mapping]] = ..., remove_role: _Optional[_Union[RemoveRole, _Mapping]] = ..., change_role: _Optional[_Union[ChangeRole, _Mapping]] = ..., set_auth: _Optional[_Union[SetAuth, _Mapping]] = ..., set_token_key: _Optional[_Union[SetTokenKey, _Mapping]] = ..., revoke_certificate: _Optional[_Union[RevokeCertificate, _Mapping]] = ..., rotate_token_key: _Optional[_Union[RotateTokenKey, _Mapping]] = ..., record_backup: _Optional[_Union[RecordBackup, _Mapping]] = ..., set_replicas: _Optional[_Union[SetReplicas, _Mapping]] = ..., renew_tokens: _Optional[_Union[RenewTokens, _Mapping]] = ..., raise_limits: _Optional[_Union[RaiseLimits, _Mapping]] = ...) -> None: ...
 
 class UserLimits(_message.Message):
     __slots__ = ("sessions_max", "leases_max", "is_administrator")
@@ -653,6 +657,33 @@ class SetReplicas(_message.Message):
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     replicas: int
     def __init__(self, replicas: _Optional[int] = ...) -> None: ...
+
+class RaiseLimits(_message.Message):
+    __slots__ = ("limits",)
+    class LimitsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
+    limits: _containers.ScalarMap[str, int]
+    def __init__(self, limits: _Optional[_Mapping[str, int]] = ...) -> None: ...
+
+class StoredLimits(_message.Message):
+    __slots__ = ("values", "sessions_expired_before", "outcomes_forgotten_before", "request_period", "request_period_start")
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    SESSIONS_EXPIRED_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    OUTCOMES_FORGOTTEN_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_PERIOD_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_PERIOD_START_FIELD_NUMBER: _ClassVar[int]
+    values: _containers.RepeatedScalarFieldContainer[int]
+    sessions_expired_before: int
+    outcomes_forgotten_before: int
+    request_period: int
+    request_period_start: int
+    def __init__(self, values: _Optional[_Iterable[int]] = ..., sessions_expired_before: _Optional[int] = ..., outcomes_forgotten_before: _Optional[int] = ..., request_period: _Optional[int] = ..., request_period_start: _Optional[int] = ...) -> None: ...
 
 class PlaceGroup(_message.Message):
     __slots__ = ("group", "version", "seats")

@@ -92,6 +92,8 @@ FITNESS_LEVEL: Final = 7
 """Nodes exchange ``FitnessReport`` messages, and an unfit leader hands over."""
 FORMAT_4_LEVEL: Final = 7
 """Rows are marked as format 4, so that 0.4 rejects a state that it would apply differently."""
+RAISED_LIMITS_LEVEL: Final = 7
+"""The limits of the cluster can be raised."""
 RELAY_LEVEL: Final = 7
 """Nodes relay the calls of clients to other members."""
 SWEEP_BUDGET_LEVEL: Final = 7

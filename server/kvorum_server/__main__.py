@@ -84,7 +84,7 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     config, notes = limits.make_consistent(config)
     for note in notes:
         get_logger().warning("limit changed", node=config.name, reason=note)
-    if reason := FileBudget.of(config).warning(config.client_connections_max):
+    if reason := FileBudget.of(config).warning(config.client_calls_max):
         get_logger().warning("low open file limit", node=config.name, reason=reason)
     # A completed fsync must acquire the GIL from the busy event loop. That takes 6 ms with Python's
     # default interval of 5 ms.

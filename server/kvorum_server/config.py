@@ -252,10 +252,11 @@ class Config:
         1,
     )
     client_connections_max: int = _option(
-        2048,
+        0,
         "Maximum client streams on one node, counted after the handshake, and separately the "
-        "maximum gRPC Scan calls, watches over HTTP and other HTTP API calls.",
-        1,
+        "maximum gRPC Scan calls, watches over HTTP and other HTTP API calls; 0 = 2048 calls, and "
+        "2048 to 32768 streams, depending on the limit on open files.",
+        0,
     )
     user_connections_max: int = _option(
         0,
@@ -546,6 +547,11 @@ class Config:
     def protocol(self) -> str:
         """The consensus protocol of a cluster that this node bootstraps."""
         return self.consensus or PROTOCOL_DEFAULT
+
+    @property
+    def client_calls_max(self) -> int:
+        """``client_connections_max`` where memory is the constraint, not file descriptors."""
+        return self.client_connections_max or 2048
 
     @property
     def accepts_plaintext(self) -> bool:

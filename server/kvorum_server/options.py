@@ -13,12 +13,12 @@ import textwrap
 import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from fractions import Fraction
 from importlib import metadata
 from pathlib import Path
 from typing import NoReturn
 
 from kvorum_proto.agreement import PROTOCOLS
+from kvorum_proto.amounts import amount_of, parse_amount, unit_of
 from kvorum_proto.user_files import decode_text, expand_home
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import (
@@ -88,22 +88,6 @@ CHOICES: Mapping[str, tuple[str, ...]] = {
 _KUBERNETES_VARIABLE = re.compile(
     r"KVORUM_(\w+_)?(SERVICE_(HOST|PORT(_\w+)?)|PORT(_\d+_(TCP|UDP)(_(PROTO|PORT|ADDR))?)?)"
 )
-_AMOUNT = re.compile(r"(-?[0-9]{1,18}(?:\.[0-9]{1,9}(?= ?[A-Za-z]))?) ?([A-Za-z]*)")
-_SUFFIXES: Mapping[str, Mapping[str, int]] = {
-    "bytes": {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10},
-    "ms": {"h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1},
-    "us": {},
-    "ticks": {},
-    "number": {},
-}
-"""The unit suffixes for displaying option values, such as ``MiB`` and ``min``. For each base unit,
-this maps the suffixes to their factors, largest first.
-"""
-_INPUT_SUFFIXES: Mapping[str, Mapping[str, int]] = {
-    **_SUFFIXES,
-    "bytes": {**_SUFFIXES["bytes"], "GB": 10**9, "MB": 10**6, "kB": 10**3, "B": 1},
-    "ms": {"d": 86_400_000, **_SUFFIXES["ms"], "m": 60_000},
-}
 LISTS = frozenset({"initial_cluster", "join", "http_hosts", "tls_user_san", "audit_prefixes"})
 """The options that hold comma-separated items, which a TOML file may also give as an array."""
 _ZONE = re.compile(r"([A-Za-z0-9_-]{1,63}\.){0,16}[A-Za-z0-9_-]{1,63}\.?")
@@ -192,15 +176,6 @@ def variable_of(name: str) -> str:
     return PREFIX + name.upper()
 
 
-def unit_of(name: str) -> str:
-    """Return the unit of an option: bytes, ms, us, ticks, or number for plain counts.
-
-    >>> unit_of("log_bytes_max"), unit_of("sessions_max")
-    ('bytes', 'number')
-    """
-    return next((word for word in name.split("_") if word in _SUFFIXES), "number")
-
-
 def default_of(name: str) -> str:
     """Return the default of an option, formatted as a user would write it.
 
@@ -209,16 +184,6 @@ def default_of(name: str) -> str:
     """
     default = _OPTIONS[name].default
     return amount_of(name, default) if isinstance(default, int) else str(default)
-
-
-def amount_of(name: str, value: int) -> str:
-    """Format `value` for the numeric option `name` in the largest unit that divides it evenly, for
-    example ``64MiB``.
-    """
-    for suffix, factor in _SUFFIXES[unit_of(name)].items():
-        if value > 0 and value % factor == 0:
-            return f"{value // factor}{suffix}"
-    return str(value)
 
 
 # --- Sources of values ---
@@ -333,7 +298,10 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
     Environment variables in paths are not expanded.
     """
     if _OPTIONS[name].type is int:
-        return _convert_amount(name, given)
+        try:
+            return parse_amount(name, str(given.value), _OPTIONS[name].metadata["minimum"])
+        except ValueError as error:
+            raise given.invalid(str(error)) from None
     if name in LISTS and isinstance(given.value, list):
         if not all(isinstance(one, str) and one and "," not in one for one in given.value):
             raise given.invalid(
@@ -359,28 +327,6 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
                 f"{given.origin} is {given.value!r}, which is invalid: {error}"
             ) from None
     return given.value
-
-
-def _convert_amount(name: str, given: _RawValue) -> int:
-    """Parse a number with an optional suffix, such as ``64MiB``, ``1.5GB`` or ``7d``.
-
-    Without a suffix, the unit is the one in the option's name. The result must be an integer.
-    """
-    unit = unit_of(name)
-    suffixes = _INPUT_SUFFIXES[unit]
-    minimum = _OPTIONS[name].metadata["minimum"]
-    # Sizes ignore case. Times do not, because "M" could mean months.
-    fold = str.lower if unit == "bytes" else str
-    factors = {"": 1} | {fold(suffix): factor for suffix, factor in suffixes.items()}
-    amount = _AMOUNT.fullmatch(str(given.value))
-    factor = factors.get(fold(amount[2])) if amount else None
-    value = Fraction(amount[1]) * factor if amount and factor else None
-    if value is None or value.denominator != 1 or value < minimum:
-        with_suffix = f", optionally with a unit ({', '.join(suffixes)})" if suffixes else ""
-        raise given.invalid(
-            f"the option {name} must be an integer of at least {minimum}{with_suffix}"
-        )
-    return int(value)
 
 
 def _check_cluster_options(config: Config) -> None:

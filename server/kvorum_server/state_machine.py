@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.command_pb2 import CommandBatch, Error, Query, Result, Submission
 from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_server.config import Config
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.types import DiskRead, Entry, GroupId
@@ -31,11 +32,9 @@ Format 2 adds the value table, which is empty below feature level 6. One method 
 CATALOG_COMMANDS = frozenset(
     field.name
     for field in Submission.DESCRIPTOR.oneofs_by_name["command"].fields
-    if field.number >= 30
+    if 30 <= field.number < 100
 )
-"""The names of the commands that only the catalog accepts. The catalog is the Raft group that holds
-the cluster's metadata. These commands have the field numbers 30 and above in ``command.proto``.
-"""
+"""The commands that only the catalog accepts."""
 
 SEQUENTIAL_DIGITS = 16
 """Number of digits that a sequential put appends to the key."""
@@ -176,6 +175,9 @@ class StateMachine(Protocol):
     """The interface of a Raft state machine: one replica's copy of its group's data, which changes
     by applying committed log entries.
     """
+
+    config: Config
+    """The node's options, with the cluster limits as of the last applied entry."""
 
     hash_due: bool
     """Whether the last applied entry requests a hash of the resulting state."""

@@ -21,6 +21,7 @@ from kvorum import TLS
 from kvorum_cli.exits import Exit
 from kvorum_server.config import Config
 from kvorum_server.options import load
+from kvorum_server.transport.open_files import STREAMS_DEFAULT_MAX
 from tests.chaos.permission import need_mounts
 from tests.deploy.tools import DEPLOY, need, need_root, run
 from tests.kit.certificates import Authority
@@ -77,7 +78,7 @@ def test_units_have_a_low_exposure_score(unit: str) -> None:
 def test_unit_timeouts_limits_and_exit_codes_match_the_server() -> None:
     unit = settings("kvorum.service")
     assert int(unit["TimeoutStopSec"].removesuffix("s")) * 1000 > Config().shutdown_grace_ms
-    assert int(unit["LimitNOFILE"]) > 2 * Config().client_connections_max
+    assert int(unit["LimitNOFILE"]) >= 2 * STREAMS_DEFAULT_MAX
     wrong_option = subprocess.run(
         [sys.executable, "-m", "kvorum_server", "--no-such-option"],
         capture_output=True,

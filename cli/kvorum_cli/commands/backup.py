@@ -306,6 +306,13 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     is_flag=True,
     help="Omit users and roles, so that the new cluster accepts every client.",
 )
+@click.option(
+    "--limit",
+    "limits",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Raise a cluster limit; repeatable.",
+)
 def restore(
     file: Path,
     data: Path,
@@ -318,6 +325,7 @@ def restore(
     replicas: int | None,
     write_quorum: int | None,
     without_users: bool,
+    limits: tuple[str, ...],
     revision_bump: int | None,
     revision_min: int | None,
 ) -> None:
@@ -339,13 +347,7 @@ def restore(
     current time in microseconds, unless you give --revision-bump.
     """
     machine = (name, initial_cluster, token)
-    if any(machine) and not all(machine):
-        raise click.UsageError("--name, --initial-cluster and --token must be given together")
-    if any(machine) and (nodes or base_port):
-        raise click.UsageError(
-            "--nodes and --base-port apply only to a local cluster, but --name restores one node "
-            "of a cluster on several machines; omit --nodes and --base-port"
-        )
+    _check_target(machine, is_local=bool(nodes or base_port))
     options = Options(
         file=file,
         partitions=partitions,
@@ -354,6 +356,7 @@ def restore(
         revision_min=revision_min,
         write_quorum=write_quorum,
         without_users=without_users,
+        limits=limits,
     )
     with (
         exiting_on_termination(),
@@ -411,3 +414,13 @@ def _revisions(revisions: dict[int, int]) -> str:
     if len(revisions) == 1:
         return f"revision {next(iter(revisions.values()))}"
     return f"the revisions of {len(revisions)} partitions"
+
+
+def _check_target(machine: tuple[str | None, ...], *, is_local: bool) -> None:
+    if any(machine) and not all(machine):
+        raise click.UsageError("--name, --initial-cluster and --token must be given together")
+    if any(machine) and is_local:
+        raise click.UsageError(
+            "--nodes and --base-port apply only to a local cluster, but --name restores one node "
+            "of a cluster on several machines; omit --nodes and --base-port"
+        )

@@ -22,6 +22,7 @@ from kvorum import (
     ClusterStatus,
     Compacted,
     FaultTolerance,
+    LimitUsage,
     Membership,
     NodeStatus,
     PeerStatus,
@@ -49,8 +50,10 @@ from kvorum_cli.views.table import (
     human_size,
     node_table,
     print_renderables,
+    table_of,
 )
 from kvorum_proto.agreement import VOTERS_MAX
+from kvorum_proto.amounts import amount_of, parse_limits
 
 WATCH_SECONDS = 1.0
 STATUS_SECONDS_MAX = 2.0
@@ -447,3 +450,42 @@ def replicas(count: int | None, wait: bool) -> None:
     line = f"{membership.replicas} replica{'s' * (membership.replicas != 1)} per partition"
     remaining = remaining_to_converge(membership)
     write_line(f"{line}; waiting for {remaining}" if remaining else line)
+
+
+@cluster.command(
+    cls=Command,
+    examples="""
+    kvorum cluster limits
+    kvorum cluster limits leases_max=200000 session_idle_ms=20min
+    """,
+)
+@click.argument("changes", nargs=-1, metavar="[NAME=VALUE]...")
+def limits(changes: tuple[str, ...]) -> None:
+    """Show the limits and their use, or raise cluster limits.
+
+    The use is that of the fullest partition or node. A raise cannot be undone. If a value is lower
+    or unsafe, nothing changes (exit code 5).
+    """
+    try:
+        wanted = parse_limits(changes)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+
+    async def run(client: AsyncClient) -> list[LimitUsage]:
+        if wanted:
+            await client.raise_limits(wanted)
+        return [one for one in await client.limits() if not wanted or one.name in wanted]
+
+    found = call(run, " ".join(changes))
+    if settings().json:
+        write_json({"limits": [dataclasses.asdict(one) for one in found]})
+        return
+    table = table_of("LIMIT", "SCOPE", ">VALUE", ">USED", ">USE", "FULLEST")
+    for one in found:
+        use = ["-", "-", "-"]
+        if one.used is not None:
+            place = f"partition {one.group}" if one.group else one.node
+            use = [amount_of(one.name, one.used), f"{100 * one.used // one.limit}%", place]
+        scope = "node" if one.group is None else "cluster"
+        table.add_row(one.name, scope, amount_of(one.name, one.limit), *use)
+    print_renderables(console(settings().color), table)

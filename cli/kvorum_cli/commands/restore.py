@@ -56,6 +56,7 @@ class Options:
     revision_min: int | None = None
     write_quorum: int | None = None
     without_users: bool = False
+    limits: tuple[str, ...] = ()
 
     @property
     def size_bytes(self) -> int:
@@ -184,6 +185,7 @@ def _run(
         command += ["--write-quorum", str(options.write_quorum)]
     if options.without_users:
         command.append("--without-users")
+    command += [f"--limit={one}" for one in options.limits]
     command += ["--", "-" if options.stream else str(options.file.absolute())]
     last: dict[str, object] = {}
     with subprocess.Popen(

@@ -5,13 +5,16 @@ carries out the change in small steps, and `membership` reports the progress. Al
 idempotent, so they can be retried after `UnknownOutcome`.
 """
 
+import asyncio
+from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 
 from kvorum._cluster import status as _status
 from kvorum._core.endpoints import parse_address
 from kvorum._core.results import DONE, MEMBERS, MEMBERSHIP, Decoder, T_co
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._errors import InvalidRequest, Malformed
+from kvorum._errors import InvalidRequest, Malformed, UnknownOutcome
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
@@ -253,6 +256,40 @@ class MemberMethods(KeyValue):
                 "then run 'kvorum cluster level 6'"
             ) from None
 
+    async def raise_limits(
+        self, limits: Mapping[str, int], *, timeout: Duration | None = None
+    ) -> None:
+        """Raise cluster limits, and wait until every partition uses them. This cannot be undone.
+
+        Args:
+            limits: The new values by option name, in the unit of the option.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: A name is unknown, a value is lower or unsafe, or the cluster is below
+                feature level 7. Nothing was changed.
+            UnknownOutcome: Not every partition confirmed the change in time. Retrying is safe.
+
+        Example::
+
+            await kv.raise_limits({"leases_max": 200_000})
+        """
+        if not isinstance(limits, Mapping) or not limits:
+            raise InvalidRequest("limits must name a limit, as in {'leases_max': 200_000}")
+        submission = Submission()
+        wanted = submission.raise_limits.limits
+        for name, value in limits.items():
+            wanted[as_text(name, "the name of a limit")] = as_whole(value, name)
+        deadline = asyncio.get_running_loop().time() + self._caller.seconds(timeout or None)
+        try:
+            await _change(self._caller, submission, timeout)
+        except Malformed:  # the catalog's leader does not know the command
+            raise InvalidRequest(
+                "raising limits requires feature level 7; upgrade all nodes, then run "
+                "'kvorum cluster level 7'"
+            ) from None
+        await _await_limits(self._caller, wanted, deadline)
+
     async def raise_level(self, level: int, *, timeout: Duration | None = None) -> None:
         """Raise the cluster's feature level, to finish an upgrade. The level is a version number
         that determines which features the nodes may use.
@@ -312,6 +349,23 @@ class MemberMethods(KeyValue):
         await _status.transfer_leadership(
             self._caller.environment.dial, addresses, group, target, seconds, cluster_id
         )
+
+
+async def _await_limits(caller: Caller, wanted: Mapping[str, int], deadline: float) -> None:
+    has_leaders = partial(_status.has_leaders, (await caller.table("raise_limits", None)).groups)
+    while (seconds := deadline - asyncio.get_running_loop().time()) > 0:
+        dial, addresses = caller.environment.dial, await caller.connections.addresses()
+        status = await _status.cluster_status(
+            dial, addresses, seconds, caller.dispatcher.cluster_id, until=has_leaders
+        )
+        reports = [one for node in status.nodes for one in node.limits if one.group]
+        if has_leaders(status) and all(one.limit >= wanted.get(one.name, 0) for one in reports):
+            return
+        await asyncio.sleep(_status.LEADER_POLL_SECONDS)
+    raise UnknownOutcome(
+        "the cluster recorded the limits, but not every partition confirmed them in time; a "
+        "partition switches as soon as it has a leader"
+    )
 
 
 async def _member(client: MemberMethods, name: str, timeout: Duration | None) -> Member:

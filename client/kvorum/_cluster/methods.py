@@ -1,13 +1,21 @@
 """The methods of `AsyncClient` for compaction and for node and cluster status."""
 
 from kvorum._cluster import status as _status
+from kvorum._cluster.limit_usage import fullest
 from kvorum._cluster.reclaim import reclaim_space
 from kvorum._core.endpoints import parse_address
 from kvorum._core.results import COMPACT, DELETE_RANGE
 from kvorum._errors import InvalidRequest, PermissionDenied, Unavailable
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import FIRST_KEY, as_whole
-from kvorum._types import ClusterStatus, Duration, NodeStatus, ReclaimedSpace, StateComparison
+from kvorum._types import (
+    ClusterStatus,
+    Duration,
+    LimitUsage,
+    NodeStatus,
+    ReclaimedSpace,
+    StateComparison,
+)
 from kvorum_proto.command_pb2 import CommandBatch
 
 
@@ -191,6 +199,29 @@ class ClusterMethods(KeyValue):
             self._caller.dispatcher.cluster_id,
             activity=activity,
         )
+
+    async def limits(self, *, timeout: Duration | None = None) -> tuple[LimitUsage, ...]:
+        """Return the limits of the cluster and of its nodes. This does not require a quorum.
+
+        Args:
+            timeout: The deadline for each node, in seconds.
+
+        Returns:
+            Each limit once, for the partition or node where its use is highest.
+
+        Raises:
+            Unavailable: No node of release 0.5 or later responded.
+
+        Example::
+
+            for one in await kv.limits():
+                print(one.name, one.used, one.limit)
+        """
+        status = await self.cluster_status(timeout=timeout)
+        if found := fullest(status):
+            return found
+        reasons = "; ".join(reason for _, reason in status.unreachable)
+        raise Unavailable(f"no node reports its limits: {reasons or 'upgrade the nodes to 0.5'}")
 
     async def compare_states(
         self, *, timeout: Duration | None = None

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from kvorum._cluster.limit_usage import limit_problems
 from kvorum._types import (
     ClusterStatus,
     FaultTolerance,
@@ -63,6 +64,7 @@ def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
         *_of_groups(cluster, can_replace),
         *(problem for node in cluster.nodes for problem in _of_node(node, cluster.nodes)),
         *_of_connections(cluster.nodes),
+        *limit_problems(cluster),
         *_of_zones(cluster),
         *_of_unused_members(cluster),
         *_of_versions(cluster.nodes),

@@ -14,6 +14,7 @@ from kvorum._types import (
     Activity,
     ClusterStatus,
     GroupStatus,
+    LimitUsage,
     NodeStatus,
     Partition,
     PeerStatus,
@@ -95,6 +96,12 @@ def _activity(message: wire.Activity) -> Activity:
     )
 
 
+def _limit(node: str, message: wire.LimitUsage) -> LimitUsage:
+    used = message.used if message.HasField("used") else None
+    group = message.group if message.HasField("group") else None
+    return LimitUsage(message.name, message.limit, used, node, group)
+
+
 def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
     return NodeStatus(
         endpoint=endpoint,
@@ -151,6 +158,7 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         storage_quota_exceeded=message.storage_quota_exceeded,
         auth_enabled=message.auth_enabled,
         administrators=message.administrators,
+        limits=tuple(_limit(message.name, one) for one in message.limits),
     )
 
 

@@ -6,7 +6,7 @@ recorded.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 
@@ -319,6 +319,8 @@ def _readable(value: object) -> object:
             return value
         case Message():
             return _fields(value)
+        case Mapping():
+            return {shorten(name): _readable(one) for name, one in sorted(value.items())}
         case Iterable():
             return [_readable(one) for one in value]
     return str(value)

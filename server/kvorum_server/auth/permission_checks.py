@@ -56,7 +56,14 @@ def authorize_command(
         case "hash_state":
             return authorize_capability(permissions, "members")
         case (
-            "confirm" | "drop" | "finish" | "forget" | "lease_expire" | "settle" | "skip_revisions"
+            "adopt_limits"
+            | "confirm"
+            | "drop"
+            | "finish"
+            | "forget"
+            | "lease_expire"
+            | "settle"
+            | "skip_revisions"
         ):
             return _denied(_NODES_ONLY)
         case arm:
@@ -74,6 +81,7 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
             | "hash_state"
             | "promote_member"
             | "raise_level"
+            | "raise_limits"
             | "remove_member"
             | "replace_member"
             | "set_member"

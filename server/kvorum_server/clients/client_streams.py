@@ -78,6 +78,8 @@ class ClientStreams:
         self.access = access
         self._checked_version = access.version
         self.config = config
+        self.streams_max = config.client_calls_max
+        """A real node replaces this with a value that depends on its file descriptors."""
         self.post = post
         self.hello = hello
         self.replies = ReplyBudget(
@@ -139,11 +141,16 @@ class ClientStreams:
             check()
         self._next_expiry = min((end for end, _ in self._expiries.values()), default=NEVER)
 
+    @property
+    def usage(self) -> tuple[int, int]:
+        """The streams that have completed their handshake, and their limit."""
+        return len(self._greeted), self.streams_max
+
     def greet(self, number: int, identity: Identity | None) -> None:
         """Count a stream whose hello has arrived against the node's and the user's limits, or raise
         TooManyStreams.
         """
-        limit = self.config.client_connections_max
+        limit = self.streams_max
         permissions = self.access.known_permissions(identity)
         user = None if identity is None else identity.number
         own_max = 0 if permissions is None else self.config.user_connections_max
@@ -160,7 +167,8 @@ class ClientStreams:
         )
         if exceeded == "total":
             raise TooManyStreams(
-                f"this node has reached its limit of {limit} clients; try another node"
+                f"this node has reached its limit of {limit} clients; close unused clients, or "
+                "raise client_connections_max and the limit on open files"
             )
         if exceeded == "user":
             raise TooManyStreams(

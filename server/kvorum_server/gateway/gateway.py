@@ -23,6 +23,7 @@ from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.backend import Backend, LocalNode, Shared
+from kvorum_server.gateway.limits import Limits
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.node_client import NodeClient
@@ -81,7 +82,7 @@ class Gateway:
         self._dial_node = dial
         self._tasks = tasks
         self._randomness = randomness or random.SystemRandom()
-        self._clients = UserClients(self._create_client, node.config.client_connections_max)
+        self._clients = UserClients(self._create_client, node.config.client_calls_max)
         has_tls = bool(node.config.tls_certificate)
         names = Names(node=node.config.name if has_tls else "")
         self._own_caller = RemoteCaller(self._address, has_tls, names)
@@ -176,6 +177,11 @@ class Gateway:
         return format_origin(caller) if self._node.manager.directory.level >= ORIGIN_LEVEL else ""
 
     # --- Calls ---
+
+    @property
+    def limits(self) -> Limits:
+        """The limits on calls, scans and watches."""
+        return self._shared.limits
 
     def backend(self, caller: RemoteCaller) -> Backend:
         """Return the backend for the calls of an authorized client."""

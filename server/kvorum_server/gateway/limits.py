@@ -42,6 +42,11 @@ class StreamLimit:
         self._shares = FairShareLimiter(requests_max=node[1], bytes_max=1)
         self._by_user: Counter[int] = Counter()
 
+    @property
+    def usage(self) -> tuple[int, int]:
+        """The node's open calls, and their limit."""
+        return self._shares.requests, self._node[1]
+
     def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Hold:
         """Count `count` streaming calls, such as watches or scans, as open during a ``with`` block.
         Raise Busy if that would exceed the per-connection, per-user or per-node limit.
@@ -54,7 +59,8 @@ class StreamLimit:
             option, limit = self._node
             raise Busy(
                 f"this connection has used up its fair share of the node's limit of {limit} "
-                f"{self._noun} ({option}); close some {self._noun} or use another node"
+                f"{self._noun} ({option}); close some {self._noun}, use another node, or raise "
+                "the option"
             )
         self._by_user[user] += count
 
@@ -89,7 +95,7 @@ class Limits:
         )
         self.scans = StreamLimit(
             "scans",
-            node=("client_connections_max", config.client_connections_max),
+            node=("client_connections_max", config.client_calls_max),
             user=("user_connections_max", config.user_connections_max),
         )
         self.watches = StreamLimit(

@@ -83,7 +83,7 @@ class ApiCalls:
         self.buffers = SharedBuffers(config.replies_bytes_max // 2 + 4 * config.value_bytes_max)
         limit = partial(
             StreamLimit,
-            node=("client_connections_max", config.client_connections_max),
+            node=("client_connections_max", config.client_calls_max),
             user=("user_connections_max", config.user_connections_max),
         )
         # The limits are separate, so that watches cannot keep out writes and lease renewals.
@@ -96,6 +96,11 @@ class ApiCalls:
         """
         self.is_stopping = False
         """Whether new calls must be rejected because the node is shutting down."""
+
+    @property
+    def usage(self) -> tuple[int, int]:
+        """The calls of the more numerous kind, and their limit."""
+        return max(self._waiting_calls.usage, self._other_calls.usage)
 
     @contextlib.contextmanager
     def admit(self, request: web.Request, backend: Backend, *, is_waiting: bool) -> Iterator[None]:

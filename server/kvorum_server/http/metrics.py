@@ -83,6 +83,7 @@ class Metrics(Collector):
         yield from _group_metrics(status.groups)
         yield from _partition_metrics(status)
         yield _spare_voters(status)
+        yield from _limit_metrics(status)
         yield from _peer_metrics(status)
         yield from _consensus_metrics(self._instruments)
         if self._etcd is not None:
@@ -242,6 +243,23 @@ def _partition_metrics(status: StatusResponse) -> Iterator[Metric]:
         if group.group != CATALOG_GROUP:
             backups.add_metric((str(group.group),), group.backup_at)
     yield backups
+
+
+def _limit_metrics(status: StatusResponse) -> Iterator[Metric]:
+    capacity = GaugeMetricFamily(
+        "kvorum_limit_capacity", "Value of a limit on a shared capacity.", labels=("limit",)
+    )
+    used = GaugeMetricFamily(
+        "kvorum_limit_used",
+        "Use of the limit on this node, or in the fullest partition that it leads.",
+        labels=("limit",),
+    )
+    for one in status.limits:
+        if one.HasField("used"):
+            capacity.add_metric((one.name,), one.limit)
+            used.add_metric((one.name,), one.used)
+    yield capacity
+    yield used
 
 
 def _spare_voters(status: StatusResponse) -> Metric:

@@ -20,11 +20,13 @@ from kvorum_proto.command_pb2 import (
     LeaseRevoke,
     Put,
     Query,
+    RaiseLimits,
     Reserve,
     Result,
     SessionClose,
     SessionOpen,
     SkipRevisions,
+    StoredLimits,
     Submission,
     Txn,
     UserLimits,
@@ -33,6 +35,7 @@ from kvorum_proto.levels import (
     DELETE_STEP_LEVEL,
     EXPIRING_KEYS_LEVEL,
     FEATURE_LEVEL,
+    RAISED_LIMITS_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
     SWEEP_BUDGET_LEVEL,
@@ -42,6 +45,13 @@ from kvorum_proto.levels import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_proto.wire.transaction_ids import TICKET_BYTES
+from kvorum_server.cluster_limits import (
+    decode_limits,
+    limits_key,
+    stored_after,
+    with_raised,
+    with_stored,
+)
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.admission import Admission
 from kvorum_server.kv.commands.locks import LockTable, locked, yielded
@@ -98,7 +108,6 @@ class KvMachine:
 
     __slots__ = (
         "_admission",
-        "_config",
         "_format",
         "_group",
         "_handlers",
@@ -125,6 +134,7 @@ class KvMachine:
         "_versions",
         "changes",
         "cleaner",
+        "config",
         "effort",
         "hash_due",
         "pacing",
@@ -145,7 +155,7 @@ class KvMachine:
         self._meta_key = MetaRow.key(space)
         row = overlay.get(self._meta_key)
         meta = MetaRow(revision=FIRST_REVISION) if row is None else MetaRow.decode(space, row)
-        self._space, self._group, self._overlay, self._config = space, group, overlay, config
+        self._space, self._group, self._overlay, self.config = space, group, overlay, config
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
         self._format = meta.format
         self._leases = LeaseTable(space, overlay, config, meta.format)
@@ -163,8 +173,7 @@ class KvMachine:
         self.changes = Changes(self._versions, history, engine)
         locks = LockTable()
         self._locked = locks.held
-        sweep = Sweep(self._versions, self._leases, locks, overlay, config)
-        self._sweep, self._sweep_keys_max = sweep, sweep_keys_max(config)
+        self._sweep = sweep = Sweep(self._versions, self._leases, locks, overlay, config)
         self.unfinished: Sequence[Submission] = sweep.pending
         self._operations = Operations(self._versions, self._leases, history, overlay, locks, sweep)
         self._transactions = transactions = Transactions(
@@ -187,11 +196,26 @@ class KvMachine:
         self.pacing = DeletePacing(self._versions, self.cleaner, config)
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
-        self._limits = NO_LIMITS
-        self._range_was_rejected = False
+        self._limits, self._range_was_rejected = NO_LIMITS, False
         self.hash_due, self.effort = False, 0
         self._handlers = self._make_handlers()
         self._session_handlers = self._make_session_handlers()
+        self._set_limits(self._stored_limits())
+
+    def _stored_limits(self) -> StoredLimits:
+        return decode_limits(self._space, self._overlay.get(limits_key(self._space)))
+
+    def _set_limits(self, stored: StoredLimits) -> None:
+        self.config = config = with_stored(self.config, stored)
+        self._sweep_keys_max = sweep_keys_max(config)
+        self._leases.set_limits(config)
+        self._prefetcher.set_limits(config)
+        self._queries.set_limits(config)
+        self._sweep.set_limits(config)
+        self.pacing.set_limits(config)
+        self._request_ids.set_limits(config, stored)
+        self._sessions.set_limits(config, stored)
+        self._transactions.set_limits(config, stored)
 
     def _make_session_handlers(self) -> dict[str, Callable[[Any, int], bytes]]:
         return {"session_open": self._open_session, "session_close": self._close_session}
@@ -205,6 +229,7 @@ class KvMachine:
             "compact": self._compact,
             "hash_state": self._hash_state,
             "skip_revisions": self._skip_revisions,
+            "adopt_limits": self._adopt_limits,
         }
         operations, transactions = self._operations, self._transactions
         for arm, operation in (
@@ -372,7 +397,7 @@ class KvMachine:
         bytes.
         """
         if result.error.code == ErrorCode.RANGE_TOO_LARGE:
-            result.error.message += f"; range_keys_max is {self._config.range_keys_max}"
+            result.error.message += f"; range_keys_max is {self.config.range_keys_max}"
             if self._transactions.level >= SWEEP_LEVEL:
                 result.error.message += (
                     f", and an atomic delete without previous values or a compare may cover "
@@ -446,12 +471,12 @@ class KvMachine:
         result = Result()
         budget = self._budget(self._transactions.level)
         operation(command, result, budget)
-        self.effort += budget.spent(self._config)
+        self.effort += budget.spent(self.config)
         self._versions.commit()
         return result.SerializeToString()
 
     def _budget(self, level: int) -> Budget:
-        return Budget(self._config, self._sweep_keys_max if level >= SWEEP_LEVEL else 0)
+        return Budget(self.config, self._sweep_keys_max if level >= SWEEP_LEVEL else 0)
 
     def _delete_range(self, delete: DeleteRange) -> bytes:
         is_limited = not delete.atomic and self._transactions.level >= DELETE_STEP_LEVEL
@@ -465,7 +490,7 @@ class KvMachine:
         try:
             TxnExecution(self._versions, self._operations, budget, level).run(txn, result)
         finally:
-            self.effort += budget.spent(self._config)
+            self.effort += budget.spent(self.config)
         self._versions.commit()
         return result.SerializeToString()
 
@@ -493,6 +518,18 @@ class KvMachine:
         result.done.SetInParent()
         return result.SerializeToString()
 
+    def _adopt_limits(self, command: RaiseLimits) -> bytes:
+        """Raise the limits for all later commands."""
+        # At a lower level, the row format would not keep 0.4 out. The leader proposes it again.
+        if self._transactions.level >= RAISED_LIMITS_LEVEL:
+            raised, stamp = with_raised(self.config, command.limits), self._transactions.stamp
+            stored = stored_after(self._stored_limits(), self.config, raised, stamp)
+            self._overlay.put(limits_key(self._space), stored.SerializeToString())
+            self._set_limits(stored)
+        result = Result()
+        result.done.SetInParent()
+        return result.SerializeToString()
+
     def _hash_state(self, command: HashState) -> bytes:
         """Schedule the hashing for a state check, unless this release lacks the requested hash
         format.
@@ -508,8 +545,8 @@ class KvMachine:
             return opened
         result = Result()
         result.session_open.session = opened
-        result.session_open.idle_ms = self._config.session_idle_ms
-        result.session_open.window = self._config.session_window
+        result.session_open.idle_ms = self.config.session_idle_ms
+        result.session_open.window = self.config.session_window
         return result.SerializeToString()
 
     def _close_session(self, close: SessionClose, _: int) -> bytes:
@@ -626,7 +663,7 @@ class KvMachine:
         if self.unfinished:
             return True  # the watches wait, and may still need compacted events
         return self.cleaner.advance(
-            self._versions.compacted_revision, self._config.compaction_slice_rows
+            self._versions.compacted_revision, self.config.compaction_slice_rows
         )
 
     def status(self) -> MachineStatus:
@@ -645,6 +682,15 @@ class KvMachine:
             transactions=len(self._transactions),
             oldest_transaction_since=self._transactions.oldest_since,
         )
+
+    def usage(self) -> dict[str, int]:
+        """Return the use of each limit that is a shared capacity."""
+        return {
+            "leases_max": self._leases.counted,
+            "request_ids_bytes_max": self._request_ids.size_bytes,
+            "sessions_max": len(self._sessions),
+            "transactions_max": self._transactions.counted,
+        }
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the in-memory state differs from the stored rows."""

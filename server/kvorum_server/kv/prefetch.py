@@ -81,6 +81,10 @@ class Prefetcher:
         self._config = config
         self._blocking_max = config.apply_commands_max // COMMANDS_PER_READ
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._config = config
+
     def start(self, requests: Sequence[Submission | Query]) -> "Prefetch | None":
         """Return a prefetch for `requests`, or None if their reads are few or fast."""
         puts: list[Submission] = []

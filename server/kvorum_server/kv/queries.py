@@ -81,6 +81,10 @@ class Queries:
         self._marks = Marks()
         self._timeline = TimelineQueries(versions, engine, config)
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._config = config
+
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
         """Return the result of `query`, or a RunningScan if its range needs several steps. Raise
         Rejection if it is rejected.

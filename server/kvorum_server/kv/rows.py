@@ -18,6 +18,7 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
     decided   not_after, transaction  -> outcome, stamp, primary, groups that have not finished
     meta      ""                      -> MetaRow
     meta      "cleared"               -> cleanup cursor
+    meta      "limits"                -> StoredLimits
     meta      "sweep"                 -> CommandBatch with the rest of a large delete
 
 Terms in this list:
@@ -44,7 +45,7 @@ Terms in this list:
   progress of a three-phase commit, and the partition's metadata.
 * A lease is *ending* if it has expired or was revoked. It is *private* if the server created it for
   a single put with a TTL.
-* A *period* is a stamp divided by ``request_id_retention_ms``.
+* A *period* is a stamp divided by ``request_id_retention_ms``, until that limit is raised.
 * *not_after* is a transaction's commit deadline, and its *primary* is the Raft group that decides
   its outcome.
 * The *cleanup cursor* records how far compacted history has been deleted.

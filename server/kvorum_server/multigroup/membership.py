@@ -21,7 +21,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     TokenRenewal,
 )
-from kvorum_proto.levels import FEATURE_LEVEL, USER_LIMITS_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, RAISED_LIMITS_LEVEL, USER_LIMITS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import keeps_serving
 from kvorum_server.events import JoinRequested
@@ -30,6 +30,7 @@ from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.group_requests import GroupRequests
 from kvorum_server.multigroup.leadership import hand_over, reachable
+from kvorum_server.multigroup.raised_limits import follow_limits
 from kvorum_server.multigroup.reconcile import next_step
 from kvorum_server.multigroup.removed_users import release_removed_users
 from kvorum_server.multigroup.replica_registry import ReplicaRegistry
@@ -141,6 +142,7 @@ class MembershipManager:
             self._describe(outbox)
             self._reach_initial_level(outbox)
             self._generate_token_key(outbox)
+            self._follow_limits(outbox)
             for record in self.backup_records:
                 self.call(Submission(record_backup=record), outbox)
             self.backup_records = ()
@@ -174,6 +176,13 @@ class MembershipManager:
         """The number of ticks until the membership of any group is checked again."""
         is_settled = self._settled.issuperset(self._replicas.by_group)
         return self._next_check_at() - self._ticks if is_settled else 1
+
+    def _follow_limits(self, outbox: Outbox) -> None:
+        catalog = self._directory.catalog
+        if catalog is None or catalog.level < RAISED_LIMITS_LEVEL:
+            return
+        if (command := follow_limits(catalog, self._replicas.by_group.values())) is not None:
+            self.call(command, outbox)
 
     def _next_check_at(self) -> int:
         """Return the timer tick at which this node next checks the membership of all its Raft

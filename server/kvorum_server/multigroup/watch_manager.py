@@ -177,7 +177,7 @@ class WatchManager:
             error = _error(
                 BUSY,
                 f"this node has reached its limit of {node_max} watches (watches_max); try "
-                "another node",
+                "another node, close some watches, or raise the option",
             )
             error.retry_after_ms = BUSY_RETRY_MS
             return error

@@ -16,18 +16,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from kvorum_proto.amounts import amount_of
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
+from kvorum_server.cluster_limits import ITEM_BYTES
 from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
-from kvorum_server.options import amount_of
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADER_MARGIN_BYTES = 64 * KIB
 """A margin, in bytes, for the headers of messages and log entries. For example, ``log_bytes_max``
 must exceed the size of the largest log entry by this margin.
 """
-
-ITEM_BYTES = 64
-"""The overhead per item in a response, in addition to its key and value."""
 
 TTL_MS_MAX = 1 << 62
 """The longest lease TTL that can be configured, in milliseconds. A lease's expiry time is the

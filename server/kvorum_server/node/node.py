@@ -238,6 +238,7 @@ class Node:
         guard, logins = CallGuard(manager.access, write_audit), Logins(manager.access, write_audit)
         self._logins = logins
         tasks = Tasks(lambda error: self._log.error("call failed", reason=repr(error)))
+        core.clients.streams_max = FileBudget.of(self.config).client_streams(self.config)
         self.gateway = Gateway(core, guard=guard, dial=self._dialler.open, tasks=tasks)
         self.etcd = EtcdApi(
             core,
@@ -328,13 +329,23 @@ class Node:
             resources.callback(name_server.close)
             await name_server.start()
 
+    def usage(self) -> dict[str, list[tuple[int, int]]]:
+        """Return the use and the limit of each pool that a limit of this node applies to."""
+        core, limits = self.core, self.gateway.limits
+        streams = [core.clients.usage, limits.scans.usage, self._api_calls.usage]
+        return {
+            "client_connections_max": streams,
+            "connections": [self._server.connections.usage],
+            "watches_max": [(core.manager.watches, self.config.watches_max), limits.watches.usage],
+        }
+
     def _make_http(self, guard: CallGuard, logins: Logins) -> HttpServer:
         self._health = Health(self.core.manager, lambda: bool(self.core.member.joins))
         checks = self._current_checks
         dashboard = Dashboard(
             self.gateway, self.config, guard=guard, logins=logins, hosts=self._hosts
         )
-        calls = ApiCalls(self.config)
+        self._api_calls = calls = ApiCalls(self.config)
         etcd = JsonGateway(
             self.etcd, self.config, calls=calls, guard=guard, checks=checks, hosts=self._hosts
         )

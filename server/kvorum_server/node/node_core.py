@@ -30,6 +30,7 @@ from kvorum_server.events import (
     Stopping,
     Ticked,
 )
+from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.leaderless import LeaderlessGroups
 from kvorum_server.node.local_member import LocalMember
@@ -470,5 +471,6 @@ class NodeCore:
         if mismatch := address_warning(self.config, address):
             self._log.warning("known elsewhere", reason=mismatch)
         if self.manager.bootstrap is not None:
-            for reason in ignored_settings(self.config, self.manager.bootstrap):
+            raised = highest_limits(self.manager.replicas.values())
+            for reason in ignored_settings(self.config, self.manager.bootstrap, raised):
                 self._log.warning("option ignored", reason=reason)

@@ -136,16 +136,16 @@ class Server:
             streams_max=config.client_watches_max + UNARY_CALLS_PER_CONNECTION,
             replies=replies,
         )
+        files_max = FileBudget.of(config).main
+        self.connections = UnauthenticatedConnections(
+            files_max=files_max, clients_max=config.client_calls_max, rejections=rejections
+        )
         self._listener = Listener(
             handlers,
             http2=self.http2,
             http=http.protocol,
             frame_bytes_max=PEER_MESSAGE_BYTES_MAX,
-            unauthenticated=UnauthenticatedConnections(
-                files_max=FileBudget.of(config).main,
-                clients_max=config.client_connections_max,
-                rejections=rejections,
-            ),
+            unauthenticated=self.connections,
             fail=fail,
             tls=tls,
             authorize=guard.authorize,

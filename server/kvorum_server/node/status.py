@@ -12,17 +12,21 @@ from typing import TYPE_CHECKING
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import (
     GroupStatus,
+    LimitUsage,
     MemberStatus,
     ReplicaStatus,
     StatusRequest,
     StatusResponse,
 )
+from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of
 from kvorum_server.compilation import is_compiled
-from kvorum_server.config import Config
+from kvorum_server.config import UINT64_MAX, Config
 from kvorum_server.consensus.quorum import election_quorum, spare_voters, survives, write_quorum
 from kvorum_server.consensus.ready import Status
+from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import reachable
+from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
@@ -88,7 +92,37 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
     )
     _add_storage_quota(status, node)
     _add_security(status, node)
+    _add_limits(status, node)
     return status
+
+
+def _add_limits(status: StatusResponse, node: "Node") -> None:
+    status.limits.extend(cluster_usage(node.core.manager))
+    for name, pools in node.usage().items():
+        used, limit = max(pools, key=lambda pool: pool[0] / pool[1])
+        status.limits.add(name=name, limit=min(limit, UINT64_MAX), used=used)
+
+
+def cluster_usage(manager: "ReplicaManager") -> list[LimitUsage]:
+    """Return each cluster limit for the fullest partition that this node leads, or else for the
+    catalog. During a raise, a partition that still has the old value takes precedence.
+    """
+    catalog = manager.directory.catalog
+    led = [
+        (group, replica.machine.config, replica.machine.usage())
+        for group, replica in sorted(manager.replicas.items())
+        if replica.is_leader and isinstance(replica.machine, KvMachine)
+    ]
+    if not led:
+        known = {} if catalog is None else limits_of(catalog.config)
+        return [LimitUsage(name=name, limit=limit, group=0) for name, limit in known.items()]
+    found = []
+    for name in CLUSTER_SETTINGS:
+        ranks = [(getattr(config, name), -usage.get(name, 0)) for _, config, usage in led]
+        group, config, usage = led[ranks.index(min(ranks))]
+        limit = getattr(config, name)
+        found.append(LimitUsage(name=name, limit=limit, used=usage.get(name), group=group))
+    return found
 
 
 def _add_storage_quota(status: StatusResponse, node: "Node") -> None:
@@ -169,7 +203,7 @@ def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | Non
         partitions=bootstrap.partitions,
         level=manager.directory.level,
         protocol=bootstrap.protocol,
-        settings=bootstrap.settings,
+        settings=highest_limits(manager.replicas.values()) or bootstrap.settings,
         version=version,
         users=None if catalog is None else catalog.accounts.to_backup(),
     )

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP, default_replicas
+from kvorum_proto.amounts import parse_limits
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.durability import full_sync
 from kvorum_proto.levels import FEATURE_LEVEL
@@ -27,6 +28,7 @@ from kvorum_proto.wire.backup_file import (
     BackupReader,
     omission_note,
 )
+from kvorum_server.cluster_limits import node_problem, raise_problem, with_raised
 from kvorum_server.config import MIB, Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.initial_cluster import InitialCluster
@@ -77,6 +79,8 @@ class Restore:
     revision_min: int = 0
     write_quorum: int = 0
     with_users: bool = True
+    limits: tuple[tuple[str, int], ...] = ()
+    """The names and values of the cluster limits to raise."""
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
         """Return the id for `purpose`, such as "node n1", as a hash of `checksum` and the
@@ -88,6 +92,7 @@ class Restore:
             numbers += f" {self.revision_min}"
         if not self.with_users:
             numbers += " without users"
+        numbers += "".join(f" {name}={value}" for name, value in sorted(self.limits))
         for part in (purpose, self.token, self.cluster.text, numbers):
             encoded = part.encode()
             digest.update(len(encoded).to_bytes(4, "big") + encoded)
@@ -101,6 +106,10 @@ class Restore:
     def bootstrap(self, header: BackupHeader, checksum: bytes) -> Bootstrap:
         """Return the restored cluster's bootstrap record. Raise ConfigError for invalid options."""
         names = [name for name, _ in self.cluster.members]
+        saved = with_cluster_settings(Config(), Bootstrap(settings=header.settings))
+        limits = dict(self.limits)
+        if problem := raise_problem(saved, limits) or node_problem(saved, limits):
+            raise ConfigError(f"--limit: {problem}")
         return make_bootstrap(
             cluster_id=self.derive("cluster", checksum, CLUSTER_ID_BYTES),
             members=self.cluster.members,
@@ -110,7 +119,7 @@ class Restore:
             protocol=header.protocol,
             write_quorum=self.write_quorum,
             initial_cluster_hash=self.cluster.hash,
-            settings=with_cluster_settings(Config(), Bootstrap(settings=header.settings)),
+            settings=with_raised(saved, limits),
             users=self._users(header),
             level=header.level,
         )
@@ -359,6 +368,10 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
         raise ConfigError(
             f"--name {given.name!r} is not listed in --initial-cluster; use one of the listed names"
         )
+    try:
+        limits = parse_limits(given.limit)
+    except ValueError as error:
+        raise ConfigError(f"--limit: {error}") from None
     return Restore(
         file=given.file,
         data=given.data.absolute(),
@@ -371,6 +384,7 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
         revision_min=given.revision_min,
         write_quorum=given.write_quorum,
         with_users=not given.without_users,
+        limits=tuple(limits.items()),
     )
 
 
@@ -402,4 +416,11 @@ def _add_changes(options: ToolOptions) -> None:
         action="store_true",
         help="Omit users and roles, so that any client may do everything. Use it on all nodes "
         "or on none.",
+    )
+    options.add_argument(
+        "--limit",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="Raise a cluster limit; repeatable. Use the same values on each node.",
     )

@@ -34,6 +34,7 @@ from kvorum_proto.command_pb2 import (
     TokenRenewal,
     User,
 )
+from kvorum_server.cluster_limits import LIMITS_ROW, decode_limits
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
     DECIDED_ROW,
@@ -79,6 +80,7 @@ from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rows import (
     KEY_END,
     PREFIX_BYTES,
+    DamagedRows,
     MetaRow,
     Table,
     escape,
@@ -157,6 +159,7 @@ class RowCheck:
             Table.VALUE: self._value,
             Table.HISTORY: self._history,
             Table.EVENT: self._event,
+            Table.META: self._limits,
             Table.SESSION: self._session,
             Table.LEASE: self._lease,
             Table.LEASE_KEY: self._lease_key,
@@ -256,6 +259,16 @@ class RowCheck:
                 )
 
     # --- Checks by table ---
+
+    def _limits(self, rest: bytes, row: bytes) -> None:
+        if rest != LIMITS_ROW:
+            return
+        try:
+            stored = decode_limits(self._space, row)
+        except DamagedRows as error:
+            raise InvalidRow(error.reason) from None
+        if stored.request_period_start > self._meta_row().stamp:
+            raise InvalidRow("the limits were raised after the last applied entry")
 
     def _current(self, rest: bytes, version: bytes) -> None:
         if not rest.endswith(KEY_END):

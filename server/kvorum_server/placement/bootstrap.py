@@ -18,31 +18,13 @@ from kvorum_proto.agreement import VOTERS_MAX, default_replicas, write_quorum_pr
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.levels import REPLICAS_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
+from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of, with_raised
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
 from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
 
 CATALOG_VOTERS_MAX = 5
 """The catalog's voters, unless the partitions have seven replicas (see ``catalog_voters``)."""
-
-
-CLUSTER_SETTINGS = (
-    "lease_keys_max",
-    "leases_max",
-    "range_keys_max",
-    "request_id_retention_ms",
-    "request_ids_bytes_max",
-    "scan_page_bytes_max",
-    "scan_page_keys_max",
-    "session_bytes_max",
-    "session_idle_ms",
-    "session_window",
-    "sessions_max",
-    "transaction_ms_max",
-    "transaction_outcome_retention_ms",
-    "transactions_max",
-)
-"""Options that affect how the state machine applies an entry."""
 
 
 def make_bootstrap(
@@ -94,7 +76,7 @@ def make_bootstrap(
         users=users,
         protocol=protocol,
         initial_cluster_hash=initial_cluster_hash,
-        settings={name: getattr(settings, name) for name in CLUSTER_SETTINGS},
+        settings=limits_of(settings),
         write_quorum=write_quorum,
         level=level,
     )
@@ -144,14 +126,13 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
     return dataclasses.replace(config, **settings)
 
 
-def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
-    """Return a warning for each cluster setting that this node sets differently, or that is reduced
+def ignored_settings(
+    config: Config, bootstrap: Bootstrap, raised: Mapping[str, int] = MappingProxyType({})
+) -> list[str]:
+    """Return a warning for each cluster limit that this node sets differently, or that is reduced
     to the option's maximum.
-
-    >>> ignored_settings(Config(leases_max=9), Bootstrap(settings={"leases_max": 2}))
-    ['leases_max is 9, but this cluster was created with 2 and cannot change it']
     """
-    kept = with_cluster_settings(config, bootstrap)
+    kept = with_raised(with_cluster_settings(config, bootstrap), raised)
     defaults = Config()
     changed = [
         f"this cluster was created with a {name} of {bootstrap.settings[name]}, which is above "
@@ -161,8 +142,8 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
     ]
     # Do not warn about an option that has its default, because most nodes leave these unset.
     return changed + [
-        f"{name} is {getattr(config, name)}, but this cluster was created with "
-        f"{getattr(kept, name)} and cannot change it"
+        f"{name} is {getattr(config, name)}, but this cluster uses {getattr(kept, name)}; "
+        "only 'kvorum cluster limits' can raise it"
         for name in CLUSTER_SETTINGS
         if getattr(config, name) not in (getattr(kept, name), getattr(defaults, name))
     ]

@@ -29,6 +29,7 @@ from kvorum_proto.command_pb2 import (
     RevokedCertificate,
     Role,
     SetMember,
+    StoredLimits,
     Submission,
     TokenRenewal,
     User,
@@ -40,6 +41,7 @@ from kvorum_proto.levels import (
     FEATURE_LEVEL,
     INITIAL_LEVEL,
     KEY_ROTATION_LEVEL,
+    RAISED_LIMITS_LEVEL,
     REPLICAS_LEVEL,
     REVOCATION_LEVEL,
     TOKEN_RENEWAL_LEVEL,
@@ -48,8 +50,17 @@ from kvorum_proto.levels import (
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import RENEWED_TOKENS_MAX, AccountTable
+from kvorum_server.cluster_limits import (
+    decode_limits,
+    limits_key,
+    limits_of,
+    node_problem,
+    raise_problem,
+    with_raised,
+    with_stored,
+)
 from kvorum_server.config import Config
-from kvorum_server.placement.bootstrap import catalog_voters
+from kvorum_server.placement.bootstrap import catalog_voters, with_cluster_settings
 from kvorum_server.placement.roster import Roster
 from kvorum_server.state_machine import (
     CATALOG_COMMANDS,
@@ -114,7 +125,8 @@ class CatalogMachine:
         """
         self._space = space
         self._overlay = overlay
-        self._config = config
+        stored = decode_limits(space, overlay.get(limits_key(space)))
+        self.config = with_stored(with_cluster_settings(config, bootstrap), stored)
         self._removal_obstacle = removal_obstacle
         self._auth_obstacle = auth_obstacle
         self._node_using = node_using
@@ -171,8 +183,8 @@ class CatalogMachine:
 
     def admit(self, submission: Submission) -> Error | None:
         """Return the error with which to reject `submission` before it is appended, or None."""
-        if submission.ByteSize() > self._config.request_bytes_max:
-            limit = self._config.request_bytes_max
+        if submission.ByteSize() > self.config.request_bytes_max:
+            limit = self.config.request_bytes_max
             return Error(
                 code=ErrorCode.LIMIT_EXCEEDED,
                 message=f"the request has {submission.ByteSize()} bytes, which exceeds "
@@ -202,6 +214,10 @@ class CatalogMachine:
             return _invalid("the command lacks the member's node identity, which must not be 0")
         if arm == "remove_member":
             return self._admit_removal(submission.remove_member.name)
+        if arm == "raise_limits":
+            limits = submission.raise_limits.limits
+            problem = self._limits_problem(limits) or node_problem(self.config, limits)
+            return _invalid(problem) if problem else None
         if arm == "set_replicas":
             return self._admit_replicas(submission.set_replicas.replicas)
         return self._admit_user_command(submission) if arm in _USER_COMMANDS else None
@@ -281,6 +297,15 @@ class CatalogMachine:
                 )
         return None
 
+    def _limits_problem(self, limits: Mapping[str, int]) -> str | None:
+        if self._level < RAISED_LIMITS_LEVEL:
+            return (
+                f"raising limits requires feature level {RAISED_LIMITS_LEVEL}, but this cluster "
+                f"has {self._level}; upgrade all nodes, then run "
+                f"'kvorum cluster level {RAISED_LIMITS_LEVEL}'"
+            )
+        return raise_problem(self.config, limits)
+
     # --- Apply ---
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
@@ -330,6 +355,8 @@ class CatalogMachine:
                 message="the request is not a supported command for changing the cluster's "
                 "metadata (group 0); check that the client and all nodes run the same version",
             )
+        if arm == "raise_limits":
+            return self._raise_limits(submission.raise_limits.limits)
         if arm in _USER_COMMANDS:
             return self._change_users(submission, index)
         before = dict(self._rows(self.roster))
@@ -340,6 +367,15 @@ class CatalogMachine:
         if self._level >= REPLICAS_LEVEL:
             self.roster.fill_catalog(index, catalog_voters(self.replicas, self._level))
         self._write(before, dict(self._rows(self.roster)))
+        return None
+
+    def _raise_limits(self, limits: Mapping[str, int]) -> Error | None:
+        # Two concurrent raises can pass admission and still conflict.
+        if problem := self._limits_problem(limits):
+            return _invalid(problem)
+        self.config = with_raised(self.config, limits)
+        stored = StoredLimits(values=limits_of(self.config).values())
+        self._overlay.put(limits_key(self._space), stored.SerializeToString())
         return None
 
     def _record_backup(self, command: RecordBackup) -> None:

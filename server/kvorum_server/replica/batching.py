@@ -336,15 +336,19 @@ class Batcher:
     def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:
         self._commands_max = config.entry_commands_max
         self._bytes_max = config.entry_bytes_max
+        self.set_limits(config)
+        self._lease_keys = lease_keys
+        self.batches: list[Batch] = []
+        self.commands = self.size = 0
+        """The totals of ``batches``."""
+
+    def set_limits(self, config: Config) -> None:
+        """Derive the weights from the cluster's limits."""
         self._range_weight = config.range_keys_max
         # A command that may start a sweep needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
         # A lease with few keys needs a sweep too if they have large values from below level 6.
         self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
-        self._lease_keys = lease_keys
-        self.batches: list[Batch] = []
-        self.commands = self.size = 0
-        """The totals of ``batches``."""
 
     def add(self, connection: int, admitted: Admitted) -> None:
         """Queue one client's validated commands, to be appended to the Raft log. `connection` is

@@ -234,6 +234,10 @@ class ReadQueue:
         self._last_token = 0
         self.waiting = 0
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._config = config
+
     # --- Waiting for the read index ---
 
     def add(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:

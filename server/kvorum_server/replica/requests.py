@@ -113,6 +113,11 @@ class Requests:
         until the next tick.
         """
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._batcher.set_limits(config)
+        self.reads.set_limits(config)
+
     def _lease_keys(self, lease: int) -> int:
         # Not bound in advance, because a snapshot replaces the machine.
         return self._replica.machine.lease_keys(lease)

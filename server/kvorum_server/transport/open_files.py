@@ -13,6 +13,8 @@ FILES_RESERVED = 400
 RocksDB, and the rest for the write-ahead log, outgoing connections and closing connections.
 """
 PROBE_PORT_FILES_MAX = 512
+STREAMS_DEFAULT_MAX = 32_768
+"""Bounds the memory of client streams where the limit on open files is very high."""
 LIMIT_ADVISED = 4096
 FALLBACK_LIMIT = 10_240
 """The soft limit on open files to set if the system does not allow raising the soft limit to the
@@ -77,6 +79,15 @@ class FileBudget:
     def relays(self) -> int:
         """The maximum number of relayed connections to and from other nodes."""
         return self.limit // 16
+
+    def client_streams(self, config: Config) -> int:
+        """Return the limit on client streams. The default leaves descriptors for the other APIs.
+
+        >>> [FileBudget.of(Config(), n).client_streams(Config()) for n in (1024, 16_384, 1 << 20)]
+        [2048, 9216, 32768]
+        """
+        derived = min(self.main * 3 // 4, STREAMS_DEFAULT_MAX)
+        return config.client_connections_max or max(derived, config.client_calls_max)
 
     def warning(self, clients: int) -> str:
         """Return a warning if the limit on open files is too low for `clients` client connections.

@@ -140,6 +140,11 @@ class UnauthenticatedConnections:
         """
         return self._authenticated_files + connection.files <= self._client_files_max
 
+    @property
+    def usage(self) -> tuple[int, int]:
+        """The file descriptors of authenticated connections, and their limit."""
+        return self._authenticated_files, self._client_files_max
+
     def mark_authenticated(self, connection: UnauthenticatedConnection) -> None:
         """Mark a connection as authenticated, so that it is not closed to make space for new ones.
         Idempotent.

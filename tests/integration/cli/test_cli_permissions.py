@@ -64,6 +64,8 @@ CAPABILITY_COMMANDS = (
     ("status", "member list"),
     ("members", "cluster level"),
     ("members", "cluster replicas 1"),
+    ("status", "cluster limits"),
+    ("members", "cluster limits leases_max=200000"),
     ("members", "member add n9 127.0.0.1:1"),
     ("members", "member remove n9"),
     ("members", "member replace n9"),

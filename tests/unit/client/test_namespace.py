@@ -83,6 +83,8 @@ def arms(message: type[Message] | Message, oneof: str) -> list[str]:
 def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
     """Set every key field in `message` to `key`, adding one list element of each kind."""
     for field in message.DESCRIPTOR.fields:
+        if field.full_name.endswith("RaiseLimits.limits"):  # a map without keys of the store
+            continue
         if field.containing_oneof is not None and arm and field.name != arm:
             continue
         value = getattr(message, field.name)
@@ -181,7 +183,7 @@ CLUSTER_WIDE = {
     *("close", "endpoints", "status", "cluster_status", "compare_states", "backup", "compact"),
     "reclaim_space",
     *("members", "membership", "add_member", "replace_member", "promote_member", "remove_member"),
-    "set_replicas",
+    *("set_replicas", "limits", "raise_limits"),
     *("drain_member", "move_member", "raise_level", "transfer_leadership", "partitions"),
     *("accounts", "add_user", "remove_user", "set_password", "add_role", "remove_role"),
     *(

@@ -14,10 +14,11 @@ from pathlib import Path
 import pytest
 
 import kvorum
+from kvorum_proto.amounts import amount_of
+from kvorum_server.cluster_limits import CLUSTER_SETTINGS
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import election_quorum, majority, write_quorum
-from kvorum_server.options import CLIENT_VARIABLES, GROUPS, amount_of, default_of
-from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
+from kvorum_server.options import CLIENT_VARIABLES, GROUPS, default_of
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from kvorum_server.types import Configuration
 from tools.docs import sdk_reference
@@ -63,7 +64,7 @@ def option_row(option: dataclasses.Field[object]) -> str:
     if minimum is not None and minimum > 1:
         description += f" At least {amount_of(option.name, minimum)}."
     if option.name in CLUSTER_SETTINGS:
-        description += " **Fixed for the life of the cluster.**"
+        description += " [Cluster limit](#cluster-limits)."
     return f"| `{option.name}` | {shown} | {description} |\n"
 
 

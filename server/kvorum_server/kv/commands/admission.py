@@ -110,6 +110,7 @@ class Admission:
             "settle": _reject_internal,
             "forget": _reject_internal,
             "skip_revisions": _reject_internal,
+            "adopt_limits": _reject_internal,
         }
 
     def admit(self, submission: Submission) -> Error | None:

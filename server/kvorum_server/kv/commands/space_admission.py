@@ -126,6 +126,10 @@ class DeletePacing:
         self.revision = 0
         """The revision up to which the history must be deleted before the next step, or 0."""
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._keys_max = config.range_keys_max
+
     def update(self, spare_bytes: int | None) -> None:
         """Start or end a pause. `spare_bytes` is the usable space of a full disk, else None."""
         self._step_bytes = 0 if spare_bytes is None else max(STEP_BYTES_MIN, spare_bytes // 8)

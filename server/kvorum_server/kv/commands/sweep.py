@@ -116,6 +116,10 @@ class Sweep:
         self.pending: list[Submission] = CommandBatch.FromString(row or b"").submissions[:]
         """The remaining work, as ``delete_range`` and ``lease_revoke`` commands."""
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._step_keys = config.range_keys_max
+
     # --- While the command runs ---
 
     def delete_range(self, delete: DeleteRange, budget: Budget) -> int:

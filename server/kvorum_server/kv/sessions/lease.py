@@ -17,6 +17,7 @@ from itertools import islice
 
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Put, Submission
 from kvorum_proto.levels import DISTINCT_IDS_LEVEL, EXPIRING_KEYS_LEVEL
+from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID
@@ -167,6 +168,11 @@ class LeaseTable:
         self._heap: list[tuple[int, int]] = []
         self._rebuild_heap()
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._leases_max, self._keys_max = config.leases_max, config.lease_keys_max
+        self._due_max = config.range_keys_max
+
     def __len__(self) -> int:
         return len(self._leases) + self._ttls.total
 
@@ -282,7 +288,9 @@ class LeaseTable:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"the group has reached its limit of {self._leases_max} leases (leases_max); "
-                "revoke some, or use fewer keys with a ttl",
+                f"revoke some, or {RAISE_REMEDY}",
+                level_6_message=f"the group has reached its limit of {self._leases_max} leases "
+                "(leases_max); revoke some, or use fewer keys with a ttl",
                 legacy_message=f"the group has leases_max ({self._leases_max}) leases",
             )
         if not self.user_leases_max:
@@ -388,6 +396,8 @@ class LeaseTable:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"lease {identity} has reached its limit of {self._keys_max} keys "
+                f"(lease_keys_max); grant another lease, or {RAISE_REMEDY}",
+                level_6_message=f"lease {identity} has reached its limit of {self._keys_max} keys "
                 "(lease_keys_max); grant another lease",
                 legacy_message=f"lease {identity} has lease_keys_max ({self._keys_max}) keys; "
                 "grant another",

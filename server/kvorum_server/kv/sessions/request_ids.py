@@ -12,7 +12,8 @@ expired ids.
 The ids and results are in the storage engine. Only their total size is kept in memory.
 """
 
-from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, Submission
+from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, StoredLimits, Submission
+from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection, encoded_error
 from kvorum_server.kv.rows import REQUEST_BYTES, REQUEST_PERIOD, encoded_owner
@@ -39,7 +40,7 @@ REUSED = encoded_error(
 FULL = encoded_error(
     ErrorCode.REQUEST_IDS_FULL,
     "the group's storage for request ids is full (request_ids_bytes_max); nothing was applied; "
-    "try again later, or without a request id",
+    f"try again later or without a request id, or {RAISE_REMEDY}",
 )
 
 
@@ -105,6 +106,8 @@ class RequestIds:
     """
 
     __slots__ = (
+        "_base_period",
+        "_base_stamp",
         "_bytes",
         "_bytes_max",
         "_end",
@@ -126,16 +129,27 @@ class RequestIds:
         """The storage key at which the next search for expired request ids starts. All request ids
         before it have already been deleted.
         """
-        self._period = 0
+        self._period = self._base_period = self._base_stamp = 0
         row = overlay.get(self._prefix)
         self._bytes: int = 0 if row is None else REQUEST_BYTES.unpack(row)[0]
         self._written = self._bytes
+
+    @property
+    def size_bytes(self) -> int:
+        """The size that counts towards ``request_ids_bytes_max``."""
+        return self._bytes
+
+    def set_limits(self, config: Config, stored: StoredLimits) -> None:
+        """Switch to raised limits. The current period keeps its number and becomes longer."""
+        self._retention_ms = config.request_id_retention_ms
+        self._bytes_max = config.request_ids_bytes_max
+        self._base_period, self._base_stamp = stored.request_period, stored.request_period_start
 
     def begin_entry(self, stamp: int) -> None:
         """Delete expired results from the cache that deduplicates retried requests. Call this
         before applying a Raft log entry, with the entry's timestamp as `stamp`.
         """
-        self._period = stamp // self._retention_ms
+        self._period = self._base_period + (stamp - self._base_stamp) // self._retention_ms
         before = self._row_key(max(0, self._period - 1), b"")
         if not self._bytes or self._first >= before:
             return

@@ -11,8 +11,9 @@ from collections import OrderedDict, deque
 from collections.abc import Mapping
 from typing import Final
 
-from kvorum_proto.command_pb2 import ErrorCode, UserLimits
+from kvorum_proto.command_pb2 import ErrorCode, StoredLimits, UserLimits
 from kvorum_server.auth.user_limits import exceeded_limit
+from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import encoded_error
 from kvorum_server.kv.rows import (
@@ -59,8 +60,8 @@ TOO_MANY_BYTES: Final = encoded_error(
 )
 TOO_MANY_SESSIONS: Final = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
-    "the group has reached its session limit (sessions_max); try again when some sessions have "
-    "expired",
+    "the group has reached its session limit (sessions_max); close clients that are not in use, "
+    f"or {RAISE_REMEDY}",
 )
 TOO_MANY_USER_SESSIONS: Final = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
@@ -149,6 +150,7 @@ class SessionTable:
     __slots__ = (
         "_bytes_max",
         "_end",
+        "_expired_before",
         "_idle_ms",
         "_index",
         "_overlay",
@@ -170,6 +172,7 @@ class SessionTable:
         self._window = config.session_window
         self._bytes_max = config.session_bytes_max
         self._sessions_max = config.sessions_max
+        self._expired_before = 0
         self._index = 0
         self._stamp = 0
         self.user = 0
@@ -182,6 +185,12 @@ class SessionTable:
 
     def __len__(self) -> int:
         return len(self._sessions)
+
+    def set_limits(self, config: Config, stored: StoredLimits) -> None:
+        """Switch to raised limits."""
+        self._idle_ms, self._window = config.session_idle_ms, config.session_window
+        self._bytes_max, self._sessions_max = config.session_bytes_max, config.sessions_max
+        self._expired_before = stored.sessions_expired_before
 
     # --- One entry ---
 
@@ -286,7 +295,7 @@ class SessionTable:
         return self.user == 0 or session.owner in (0, self.user)
 
     def _is_expired(self, session: Session) -> bool:
-        return self._stamp - session.last_stamp > self._idle_ms
+        return session.last_stamp < max(self._stamp - self._idle_ms, self._expired_before)
 
     def _write(self, session: Session) -> None:
         """Write a row with the current entry's results, and delete the acknowledged rows. A row

@@ -55,11 +55,11 @@ class Decisions:
     record also lists the other groups that have not yet confirmed that they applied the outcome.
     """
 
-    __slots__ = ("_end", "_oldest_completed", "_overlay", "_prefix", "_retention_ms", "unsettled")
+    __slots__ = ("_end", "_oldest_completed", "_overlay", "_prefix", "retention_ms", "unsettled")
 
     def __init__(self, *, space: int, overlay: Overlay, retention_ms: int) -> None:
         self._overlay = overlay
-        self._retention_ms = retention_ms
+        self.retention_ms = retention_ms
         self._prefix = table_prefix(space, Table.DECIDED)
         self._end = table_end(space, Table.DECIDED)
         self.unsettled = self._load()
@@ -125,8 +125,8 @@ class Decisions:
     def forgettable(self, log_time: int) -> Forget | None:
         """Return the command that deletes expired transaction outcomes, or None if none is due."""
         # A record expires one retention period after the commit deadline of its transaction.
-        before = log_time - self._retention_ms
-        if before < self._oldest_completed + min(FORGET_STEP_MS, self._retention_ms):
+        before = log_time - self.retention_ms
+        if before < self._oldest_completed + min(FORGET_STEP_MS, self.retention_ms):
             return None
         self._oldest_completed = log_time
         for key, row in self._overlay.scan(self._prefix, self._end):
@@ -141,7 +141,7 @@ class Decisions:
 
         `budget` limits the number of records.
         """
-        before = max(0, min(forget.before, stamp - self._retention_ms))
+        before = max(0, min(forget.before, stamp - self.retention_ms))
         old = []
         for key, row in self._overlay.scan(self._prefix, self._prefix + _first_key(before)):
             if budget.keys_left == 0:

@@ -192,6 +192,10 @@ class LockQueue:
         locks.
         """
 
+    def set_limits(self, config: Config) -> None:
+        """Switch to raised limits."""
+        self._transaction_ms_max = config.transaction_ms_max
+
     def __len__(self) -> int:
         return len(self._entries)
 

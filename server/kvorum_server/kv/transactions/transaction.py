@@ -33,6 +33,7 @@ from kvorum_proto.command_pb2 import (
     Recover,
     Result,
     Settle,
+    StoredLimits,
     Submission,
     TransactionId,
     TransactionInfo,
@@ -42,6 +43,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import FORGOTTEN_OUTCOME_LEVEL, RESERVATION_LEVEL
 from kvorum_proto.wire.transaction_ids import ticket_of
+from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.locks import LockTable, yielded
 from kvorum_server.kv.commands.operations import Operations
@@ -76,6 +78,7 @@ class Transactions:
     __slots__ = (
         "_config",
         "_decisions",
+        "_forgotten_before",
         "_group",
         "_overlay",
         "_phases",
@@ -109,6 +112,7 @@ class Transactions:
         self.locks = locks
         self.intents = Intents(versions, operations, locks, leases)
         self._config = config
+        self._forgotten_before = 0
         self._prepared_prefix = table_prefix(space, Table.PREPARED)
         self.queue = LockQueue(locks, config)
         self.must_yield = False
@@ -137,6 +141,17 @@ class Transactions:
     def __len__(self) -> int:
         """Return the number of transactions that are prepared here and not finished."""
         return len(self._prepared)
+
+    def set_limits(self, config: Config, stored: StoredLimits) -> None:
+        """Switch to raised limits."""
+        self._config, self._forgotten_before = config, stored.outcomes_forgotten_before
+        self._decisions.retention_ms = config.transaction_outcome_retention_ms
+        self.queue.set_limits(config)
+
+    @property
+    def counted(self) -> int:
+        """The number of transactions that count towards ``transactions_max``."""
+        return len(self._prepared) + len(self._decisions.unsettled)
 
     @property
     def oldest_since(self) -> int | None:
@@ -439,6 +454,8 @@ class Transactions:
             return ABORTED
         if self.stamp <= identity.not_after:
             return PENDING
+        if identity.not_after < self._forgotten_before:  # under an earlier, shorter retention
+            return FORGOTTEN
         retention = self._config.transaction_outcome_retention_ms
         return ABORTED if self.stamp <= identity.not_after + retention else FORGOTTEN
 
@@ -475,11 +492,13 @@ class Transactions:
 
     def _check_capacity(self) -> None:
         limit = self._config.transactions_max
-        if len(self._prepared) + len(self._decisions.unsettled) >= limit:
+        if self.counted >= limit:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"the group has reached its limit of {limit} unfinished transactions "
-                "(transactions_max); try again later",
+                f"(transactions_max); try again later, or {RAISE_REMEDY}",
+                level_6_message=f"the group has reached its limit of {limit} unfinished "
+                "transactions (transactions_max); try again later",
                 legacy_message=f"the group has transactions_max ({limit}) transactions",
             )
 

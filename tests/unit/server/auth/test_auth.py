@@ -240,6 +240,7 @@ def test_members_and_maintenance_need_their_capability() -> None:
 
 INTERNAL_COMMANDS = {
     *("confirm", "drop", "finish", "settle", "forget", "skip_revisions", "lease_expire"),
+    "adopt_limits",
     *("join_member", "place_group", "report_group", "recover_cluster", "set_token_key"),
     *("record_backup", "renew_tokens"),
 }

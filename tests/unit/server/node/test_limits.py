@@ -4,18 +4,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvorum_proto.amounts import unit_of
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import SessionOpenResult, SetMember
 from kvorum_proto.kv_pb2 import ClientFrame, Proposal
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
+from kvorum_server.cluster_limits import CLUSTER_SETTINGS
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
 from kvorum_server.kv.rows import LEASE_ROW
 from kvorum_server.node.limits import AT_LEAST, AT_MOST, make_consistent
-from kvorum_server.options import flag_of, load, unit_of
+from kvorum_server.options import flag_of, load
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, encode_packets
-from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
 from kvorum_server.replica.snapshot_stream import Row
 from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.types import (

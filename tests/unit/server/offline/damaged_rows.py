@@ -40,6 +40,10 @@ def newest_row(engine: RocksEngine, space: int, table: Table) -> tuple[bytes, by
     return next(engine.scan(prefix, prefix + b"\xff" * 64, reverse=True))
 
 
+def truncated_limits(engine: RocksEngine, space: int) -> Rows:
+    return {MetaRow.key(space) + b"limits": wire.StoredLimits(values=[1]).SerializeToString()}
+
+
 def changed_value(engine: RocksEngine, space: int) -> Rows:
     key, version = newest_row(engine, space, Table.CURRENT)
     return {key: version[:-1] + b"?"}
@@ -248,5 +252,6 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (state_ahead_of_the_log, "the log requires an entry from"),
     (state_of_another_term, "was applied with term 2"),
     (lost_meta, "the meta row is missing, but the log records"),
+    (truncated_limits, "the row with the raised limits is invalid"),
     (unknown_table, "unknown table 238"),
 )

@@ -133,7 +133,7 @@ def test_option_overridden_by_cluster_is_reported() -> None:
     assert not ignored_settings(Config(), bootstrapped(3))
     assert not ignored_settings(Config(session_window=64), bootstrapped(3))
     (line,) = ignored_settings(Config(session_window=7), bootstrapped(3))
-    assert line.startswith("session_window is 7, but this cluster was created with 64")
+    assert line.startswith("session_window is 7, but this cluster uses 64")
 
 
 def test_cluster_settings_override_node_options() -> None:

@@ -1,0 +1,36 @@
+"""Copies raised limits from the catalog into the log of each partition."""
+
+from collections.abc import Iterable
+
+from kvorum_proto.command_pb2 import RaiseLimits, Submission
+from kvorum_server.cluster_limits import higher_limits, limits_of
+from kvorum_server.placement.catalog import CatalogMachine
+from kvorum_server.replica.replica import Replica
+
+
+def follow_limits(catalog: CatalogMachine, replicas: Iterable[Replica]) -> Submission | None:
+    """Propose the catalog's limits in the partitions that this node leads.
+
+    Return a command for the catalog if a partition has higher limits. After a forced recovery, the
+    catalog may have lost a raise.
+    """
+    wanted, lost = limits_of(catalog.config), {}
+    for replica in replicas:
+        if not replica.is_leader:
+            continue
+        replica.requests.set_limits(catalog.config)
+        config = replica.machine.config
+        if (current := limits_of(config)) != wanted:
+            lost.update(higher_limits(catalog.config, current))
+            if missing := higher_limits(config, wanted):
+                replica.requests.submit_own(Submission(adopt_limits=RaiseLimits(limits=missing)))
+    return Submission(raise_limits=RaiseLimits(limits=lost)) if lost else None
+
+
+def highest_limits(replicas: Iterable[Replica]) -> dict[str, int]:
+    """Return the highest value of each limit that any of `replicas` has applied."""
+    found: dict[str, int] = {}
+    for replica in replicas:
+        for name, value in limits_of(replica.machine.config).items():
+            found[name] = max(value, found.get(name, 0))
+    return found
