@@ -26,6 +26,7 @@ WHEELS_VENV   := .venv-wheels
 WHEELS_READY  := $(WHEELS_VENV)/.installed
 DOCS_VENV     := .venv-docs
 DOCS_READY    := $(DOCS_VENV)/.installed
+APP_SERVERS   := build/app-servers
 ETCD_CLIENTS  := build/etcd-clients
 SOURCES       := $(shell find client server cli proto -name '*.py')
 NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
@@ -140,6 +141,12 @@ $(ETCD_CLIENTS)/.installed: requirements/etcd-clients.txt | $(INSTALLED)
 	@PIP_PYTHON=/usr/bin/python3 $(BIN)/python $(PIP_INSTALL) --no-deps --target $(ETCD_CLIENTS) -r $<
 	@touch $@
 
+# uWSGI is compiled against the interpreter of .venv, so a cached build may not fit. -O0 saves time.
+$(APP_SERVERS)/.installed: requirements/app-servers.txt | $(INSTALLED)
+	@rm -rf $(APP_SERVERS)
+	@CFLAGS=-O0 $(BIN)/python $(PIP_INSTALL) --no-deps --no-cache-dir --target $(APP_SERVERS) -r $<
+	@touch $@
+
 .PHONY: help
 help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) \
@@ -183,6 +190,9 @@ install: $(INSTALLED) ## Install kvorum and the development tools into .venv
 .PHONY: build
 build: $(BUILT) ## Compile the server's core into .venv/compiled
 	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
+
+.PHONY: app-servers
+app-servers: $(APP_SERVERS)/.installed ## Install Django, gunicorn, uWSGI, Celery and gevent for the client's tests
 
 .PHONY: etcd-clients
 etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clients of etcd for tests/etcd

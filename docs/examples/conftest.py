@@ -1,0 +1,3 @@
+"""Keeps doctest from importing the shop, which needs Django and a cluster."""
+
+collect_ignore = ["shop.py"]
