@@ -2,7 +2,7 @@
 
 A fence in the command's partition becomes a compare around the command. The key of any other fence
 is read-locked by a transaction whose primary is the command's partition. The command applies only
-while that transaction is pending (`Submission.within`), and the client then aborts the transaction.
+while that transaction is pending (`Submission.within`), and the client then ends the transaction.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from kvorum._core.results import DECIDED, PREPARED, TXN, Decoder
+from kvorum._core.results import TXN, Decoder
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import (
     Conflict,
@@ -19,12 +19,11 @@ from kvorum._errors import (
     InvalidRequest,
     Locked,
     TransactionAborted,
-    UnknownOutcome,
 )
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
-from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.fence import Fence, check_cluster, find_loss
+from kvorum._kv.fence_locks import fence_locks, reads_of
 from kvorum._types import Duration
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FENCED_COMMANDS_LEVEL
@@ -95,13 +94,9 @@ class _FencedWrite:
         caller = self._caller
         is_old = caller.dispatcher.directory.level < FENCED_COMMANDS_LEVEL
         self._check_support(is_old)
-        identity = await new_identity(caller, self._route.group, self._deadline)
-        try:
-            await self._lock_remote(identity)
+        with fence_locks(caller, self._route.group, self._remote, is_read_only=not is_old) as locks:
+            identity = await locks.acquired(self._deadline)
             return await (self._commit(identity) if is_old else self._send(identity))
-        finally:
-            abort = wire.Decide(transaction=identity, participants=sorted(self._remote))
-            caller.send_and_forget(self._route, wire.Submission(decide=abort), DECIDED)
 
     def _check_support(self, is_old: bool) -> None:
         put = self._operation.put
@@ -116,20 +111,6 @@ class _FencedWrite:
             f"the key and the lock are in different partitions, so this write needs {need}; "
             "alternatively, give both a common {tag}"
         )
-
-    async def _lock_remote(self, identity: wire.TransactionId) -> None:
-        caller, calls = self._caller, []
-        for group, fences in self._remote.items():
-            batch = wire.CommandBatch()
-            batch.submissions.add(prepare=wire.Prepare(transaction=identity, part=_part(fences)))
-            route = caller.dispatcher.route(group)
-            calls.append(caller.start_command(route, batch, PREPARED, self.remaining))
-        try:
-            await caller.finish_all(calls)
-        except UnknownOutcome as error:
-            raise DeadlineExceeded(
-                "the partition of the lock did not respond in time; nothing was written"
-            ) from error
 
     async def _send(self, within: wire.TransactionId | None) -> wire.Result:
         batch = wire.CommandBatch()
@@ -148,7 +129,7 @@ class _FencedWrite:
 
     async def _commit(self, identity: wire.TransactionId) -> wire.Result:
         """Below level 7, commit the command in the transaction. A read supplies its result."""
-        caller, command, part = self._caller, self._command, _part(self._local)
+        caller, command, part = self._caller, self._command, reads_of(self._local)
         found = wire.GetResult()
         if self._arm != "put" or command.previous:
             query = wire.Query()
@@ -173,7 +154,3 @@ class _FencedWrite:
         if self._arm == "delete":
             response.deleted = found.HasField("item")
         return result
-
-
-def _part(fences: Sequence[Fence]) -> wire.TransactionPart:
-    return wire.TransactionPart(scans=[fence._read() for fence in fences])

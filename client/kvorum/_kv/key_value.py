@@ -475,8 +475,10 @@ class KeyValue:
         except LimitExceeded as error:
             if error._rule not in TXN_ONLY_LIMITS:
                 raise
+            is_counted = fences and error._rule == "transaction_operations_max"
+            note = ", and each lock in holding can count as an operation" if is_counted else ""
             raise LimitExceeded(
-                f"{error}; for a txn of this size, use kv.transaction() instead of kv.txn()"
+                f"{error}{note}; for a txn of this size, use kv.transaction() instead of kv.txn()"
             ) from None
         await complete_reads(self._caller, route, sent, response, deadline=deadline)
         return txn_result(response, txn)

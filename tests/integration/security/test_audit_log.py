@@ -17,7 +17,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.levels import ORIGIN_LEVEL
 from tests.integration.support.released import raise_level
-from tests.kit.cluster import eventually, run_program, running_cluster
+from tests.kit.cluster import LONG_TTL, eventually, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
@@ -214,3 +214,16 @@ async def test_doctor_with_only_the_status_capability_leaves_no_rejection(tmp_pa
             await root.put("team/last", "")
         await audit.line(act="put")
         assert not audit.lines(outcome="refused")
+
+
+async def test_fenced_writes_are_not_logged_as_aborts(tmp_path: Path) -> None:
+    audit, keys = Audit(tmp_path), [f"team/{number}" for number in range(8)]
+    options = (*audit.options, "--partitions", "4")
+    async with running_cluster(tmp_path, 1, options=options) as cluster, cluster.client() as kv:
+        async with kv.lock("l", ttl=LONG_TTL) as lock:
+            for key in keys:
+                await kv.put(key, "", holding=lock)
+        await kv.put("team/last", "")
+        await audit.line(about=str({"key": "team/last"}))
+        assert [line["about"]["keys"] for line in audit.lines(act="txn")] == [[key] for key in keys]
+        assert audit.lines(act="decide") == []

@@ -10,9 +10,11 @@ import pytest
 
 from kvorum import (
     JSON,
+    DeadlineExceeded,
     Get,
     InvalidRequest,
     LeaseLost,
+    LimitExceeded,
     LockLost,
     OutOfBounds,
     Put,
@@ -285,6 +287,56 @@ def test_write_is_rejected_if_the_lock_partition_needs_a_session():
                 await fenced_write(kv._caller, batch, PUT, [lock.fence], None)
 
     run_client(program, sessions=False)
+
+
+def test_concurrent_writes_do_not_exhaust_the_limit_on_transactions():
+    async def program(process):
+        async with process.client() as kv:
+            key, lock = await key_for(kv, False), kv.lock("{l}")
+            await lock.acquire()
+            sums = await asyncio.gather(*(kv.increment(key, holding=lock) for _ in range(50)))
+            assert sums == list(range(1, 51))
+            await asyncio.sleep(1)
+            assert await kv.transactions() == ()
+            await break_lock(kv, lock)
+            late = [kv.increment(key, holding=lock.fence) for _ in range(5)]
+            assert set(map(type, await asyncio.gather(*late, return_exceptions=True))) == {LockLost}
+
+    config = replace(QUIET_CONFIG, initial_level=0, transactions_max=4)
+    run_processes(program, partitions=4, config=config)
+
+
+def test_concurrent_writes_keep_their_own_fence_timeout_and_cancellation():
+    async def program(kv):
+        key = await key_for(kv, False)
+        async with kv.lock("{l}") as lock:
+            released = lock.fence
+        async with lock:
+            hasty, cancelled, patient, late = (
+                asyncio.create_task(kv.increment(key, holding=held, timeout=timeout))
+                for held, timeout in ((lock, 1e-6), (lock, 5), (lock, 5), (released, 5))
+            )
+            with pytest.raises(DeadlineExceeded):
+                await hasty
+            cancelled.cancel()
+            with pytest.raises(LockLost):
+                await late
+            assert await patient == 1
+        assert (await kv.get(key)).value == b"1"
+
+    run_client(program)
+
+
+@BOTH
+def test_txn_at_the_operation_limit_names_holding(is_near):
+    async def program(kv):
+        reads = [Get(await key_for(kv, is_near))] * QUIET_CONFIG.transaction_operations_max
+        async with kv.lock("{l}") as lock:
+            await kv.txn(then=reads[1:], holding=lock)
+            with pytest.raises(LimitExceeded, match="each lock in holding"):
+                await kv.txn(then=reads, holding=lock)
+
+    run_client(program)
 
 
 def test_parse_accepts_or_rejects_mutated_text():

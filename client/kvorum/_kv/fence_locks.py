@@ -1,0 +1,100 @@
+"""Read-lock the keys of fences, so that they can protect writes to another partition."""
+
+import asyncio
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+
+from kvorum._core.results import DECIDED, PREPARED
+from kvorum._errors import DeadlineExceeded, UnknownOutcome
+from kvorum._io.caller import Caller, ignore_error
+from kvorum._io.transaction_ids import new_identity
+from kvorum._kv.fence import Fence
+from kvorum_proto import command_pb2 as wire
+
+_NO_RESPONSE = "the partition of the lock did not respond in time; nothing was written"
+
+_unsent: dict[Hashable, "FenceLocks"] = {}
+"""The transactions that further writes can join. Each stays for one iteration of its loop."""
+
+
+class FenceLocks:
+    """A transaction that read-locks `fences`, which are given by group, for writes to `primary`."""
+
+    def __init__(
+        self, caller: Caller, primary: int, fences: Mapping[int, Sequence[Fence]], name: Hashable
+    ) -> None:
+        self._caller, self._primary, self._fences, self._name = caller, primary, fences, name
+        self._writes, self._deadline = 0, 0.0
+        self._identity: wire.TransactionId | None = None
+        self._is_locked = False
+        self._locking = asyncio.create_task(self._lock(), name="kvorum fence")
+        self._locking.add_done_callback(ignore_error)
+
+    async def acquired(self, deadline: float) -> wire.TransactionId:
+        """Wait until all keys are locked, and return the id of the transaction."""
+        self._deadline = max(self._deadline, deadline)
+        await asyncio.wait([self._locking], timeout=deadline - asyncio.get_running_loop().time())
+        if not self._locking.done() and deadline < self._deadline:
+            raise DeadlineExceeded(_NO_RESPONSE)
+        # At the latest deadline, the request itself fails, and its error names the cause.
+        return await asyncio.shield(self._locking)
+
+    async def _lock(self) -> wire.TransactionId:
+        self._stop_joins()
+        caller, calls = self._caller, []
+        self._identity = identity = await new_identity(caller, self._primary, self._deadline)
+        seconds = max(0.0, self._deadline - asyncio.get_running_loop().time())
+        for group, fences in self._fences.items():
+            batch = wire.CommandBatch()
+            batch.submissions.add(prepare=wire.Prepare(transaction=identity, part=reads_of(fences)))
+            route = caller.dispatcher.route(group)
+            calls.append(caller.start_command(route, batch, PREPARED, seconds))
+        try:
+            await caller.finish_all(calls)
+        except UnknownOutcome as error:
+            raise DeadlineExceeded(_NO_RESPONSE) from error
+        self._is_locked = True
+        return identity
+
+    def _stop_joins(self) -> None:
+        if _unsent.get(self._name) is self:
+            del _unsent[self._name]
+
+    def _release(self, may_commit: bool) -> None:
+        self._stop_joins()
+        self._locking.cancel()
+        if self._identity is not None:
+            # Either decision releases the keys, but the audit log would report an abort.
+            decide = wire.Decide(
+                transaction=self._identity,
+                commit=may_commit and self._is_locked,
+                participants=sorted(self._fences),
+            )
+            route = self._caller.dispatcher.route(self._primary)
+            self._caller.send_and_forget(route, wire.Submission(decide=decide), DECIDED)
+
+
+@contextmanager
+def fence_locks(
+    caller: Caller, primary: int, fences: Mapping[int, Sequence[Fence]], *, is_read_only: bool
+) -> Iterator[FenceLocks]:
+    """Lock `fences` for the block. Unless `is_read_only`, the block commits the transaction.
+
+    Blocks that start together share a read-only transaction, because a node's work grows with the
+    square of the number of locks on one key.
+    """
+    holds = frozenset((one._key, one._token) for group in fences.values() for one in group)
+    name = (asyncio.get_running_loop(), caller, primary, holds) if is_read_only else object()
+    locks = _unsent[name] = _unsent.get(name) or FenceLocks(caller, primary, fences, name)
+    locks._writes += 1
+    try:
+        yield locks
+    finally:
+        locks._writes -= 1
+        if not locks._writes:
+            locks._release(may_commit=is_read_only)
+
+
+def reads_of(fences: Sequence[Fence]) -> wire.TransactionPart:
+    """Return the part of a transaction that validates `fences`."""
+    return wire.TransactionPart(scans=[fence._read() for fence in fences])
