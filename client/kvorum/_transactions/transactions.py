@@ -15,6 +15,7 @@ Other clients can make a commit fail in two ways:
 import asyncio
 import weakref
 from collections.abc import AsyncIterator, Iterable, Mapping
+from operator import index
 from types import TracebackType
 from typing import Literal, Self, SupportsIndex, TypeAlias, TypeVar
 
@@ -364,8 +365,10 @@ class Transaction:
             raise InvalidRequest("give only one of keep_ttl, lease and ttl")
         if ttl is not None:
             as_ttl_ms(ttl)
+        if (lease := asynchronous(lease)) is not None:
+            as_int64(index(lease), "lease")
         kind = KeepingPut if keep_ttl else Put
-        self._write(name, kind(name, as_bytes(value, "value"), lease=asynchronous(lease), ttl=ttl))
+        self._write(name, kind(name, as_bytes(value, "value"), lease=lease, ttl=ttl))
 
     def delete(self, key: Bytes) -> None:
         """Delete a key when the transaction commits. Deleting an absent key is not an error.

@@ -222,3 +222,12 @@ def test_queue_of_another_client_is_rejected():
                 kv.transaction().enqueue(queue, "1")
 
     run_processes(program)
+
+
+def test_invalid_lease_is_rejected_by_the_put():
+    async def program(kv):
+        async with kv.transaction() as t:
+            with pytest.raises(TypeError):
+                t.put("k", "", lease="7")
+
+    run_client(program)
