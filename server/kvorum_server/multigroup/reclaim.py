@@ -9,7 +9,7 @@ request it discards its outdated state and is rebuilt from a snapshot. It keeps 
 vote, as after corruption.
 """
 
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
 
 from kvorum_server.config import Config
@@ -19,7 +19,7 @@ from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
 from kvorum_server.storage.record import StateLost
 from kvorum_server.storage.rows import MetaRow
-from kvorum_server.types import CATALOG_GROUP, GroupId
+from kvorum_server.types import CATALOG_GROUP
 
 STRANDED_MS = 3000
 
@@ -132,11 +132,7 @@ class Reclaims:
     # --- Requests ---
 
     def _serve(self, request: ReclaimRequested) -> Steps:
-        if request.rewrites and self._space.status.is_full:
-            # The leader may send the compaction only after this node has freed some space.
-            yield from self._await_run()
-            yield from self._discard_stranded()
-        if error := (yield from self._catch_up(request.revisions)):
+        if error := (yield from self._catch_up(request)):
             return error
         if request.rewrites:
             return (yield from self._await_run())
@@ -176,21 +172,30 @@ class Reclaims:
             while self._engine.get(key) and self._now < deadline:
                 yield
 
-    def _catch_up(self, revisions: Mapping[GroupId, int]) -> Steps:
-        deadline = self._now + CATCH_UP_MS
-        while behind := [
-            group
-            for group, replica in self._replicas.items()
-            if not replica.consensus.rebuilding
-            and replica.machine.status().compacted_revision < revisions.get(group, 0)
-        ]:
+    def _catch_up(self, request: ReclaimRequested) -> Steps:
+        deadline, has_run = self._now + CATCH_UP_MS, False
+        while True:
+            # The leader may send the compaction only after this node has freed some space. The
+            # disk can also fill up while the replicas catch up.
+            if request.rewrites and self._space.status.is_full:
+                if not has_run:
+                    yield from self._await_run()
+                    deadline, has_run = self._now + CATCH_UP_MS, True
+                yield from self._discard_stranded()
+            behind = [
+                group
+                for group, replica in self._replicas.items()
+                if not replica.consensus.rebuilding
+                and replica.machine.status().compacted_revision < request.revisions.get(group, 0)
+            ]
+            if not behind:
+                return ""
             if self._now >= deadline:
                 return (
                     f"the node's replica of partition {behind[0]} did not apply the compaction "
                     f"within {CATCH_UP_MS // 1000} s; try again when 'kvorum status' shows no lag"
                 )
             yield
-        return ""
 
     # --- Runs ---
 

@@ -79,6 +79,19 @@ def test_checkpoint_that_does_not_fit_fails_the_request() -> None:
     assert (machine.reclaimed, machine.must_rewrite) == ({1: NO_SPACE}, False)
 
 
+def test_follower_that_fills_up_during_the_request_is_discarded() -> None:
+    cluster = trio(RESERVED)
+    leader, full, _ = cluster.machines
+    full.turn(ReclaimRequested(1, {GROUP: 1000}))
+    cluster.tick(10)
+    full.free_bytes = 0
+    cluster.tick(10)
+    assert writes(cluster, leader, b"k")
+    cluster.tick(3 * STRANDED_MS // RESERVED.tick_ms)
+    assert full.replica.consensus.rebuilding
+    assert full.reclaimed == {1: ""}
+
+
 def test_second_reclaim_of_a_discarded_follower_succeeds() -> None:
     cluster = trio(RESERVED)
     leader, full, _ = cluster.machines
