@@ -20,6 +20,8 @@ POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.0005, 0.02
 
 def _library() -> Any:
     """Return the package that has patched the standard library, or None."""
+    if "gevent" not in sys.modules and "eventlet" not in sys.modules:
+        return None
     # Another thread may be in the middle of importing these modules.
     if getattr(sys.modules.get("gevent.monkey"), "saved", None):
         return sys.modules["gevent"]

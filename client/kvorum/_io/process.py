@@ -1,7 +1,9 @@
 """Detect forks, also those of uWSGI, which does not run Python's fork hooks."""
 
+import mmap
 import os
 import sys
+from contextlib import suppress
 
 INHERITED = (
     "this object was in use before a fork, so it belongs to the parent process; create a new one "
@@ -11,13 +13,31 @@ UWSGI_WARNING = (
     "a kvorum client started its thread in the uWSGI master, so a forked worker can hang; start "
     "uWSGI with --py-call-uwsgi-fork-hooks or --lazy-apps"
 )
+MADV_WIPEONFORK = 18
+
+
+def _wiped_on_fork() -> memoryview | None:
+    """Return an integer cell that the kernel zeroes in a forked child, if it can do that."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            page = mmap.mmap(-1, mmap.PAGESIZE, flags=mmap.MAP_PRIVATE)
+            page.madvise(MADV_WIPEONFORK)
+            return memoryview(page).cast("q")
+    return None
+
 
 _generation = 0
+_cached = _wiped_on_fork()
+"""The result of `current_process`, or 0. A system call would cost more than a read of a view."""
 
 
 def current_process() -> int:
     """Return a number that differs from that of every ancestor of this process."""
-    return os.getpid() + _generation
+    if _cached is None:
+        return os.getpid() + _generation
+    if not (process := _cached[0]):
+        process = _cached[0] = os.getpid() + _generation
+    return process
 
 
 def is_unsafe_uwsgi_master() -> bool:
@@ -33,6 +53,8 @@ def _after_fork() -> None:
     # A worker can get the process id of an ancestor that has exited.
     global _generation
     _generation += 1 << 32
+    if _cached is not None:
+        _cached[0] = 0  # an emulator may ignore `madvise`
 
 
 if hasattr(os, "register_at_fork"):
