@@ -175,7 +175,7 @@ NAMESPACED = {
     *("compare_and_set", "increment", "txn", "update", "optimistic", "counter", "view"),
     *("value", "version", "create_revision", "mod_revision", "partition_of"),
     *("transaction", "run_transaction", "lease", "lease_info"),
-    *("lock", "read_write_lock", "semaphore", "election", "queue", "party"),
+    *("lock", "read_write_lock", "semaphore", "election", "queue", "party", "locks", "break_lock"),
     *("barrier", "double_barrier", "typed", "run_as_leader", "list_level", "history"),
     *("revert", "apply_revert"),
 }
