@@ -128,6 +128,8 @@ class Options:
     """
     resize_every: int
     """The mean interval between changes of the number of replicas, to ``replicas`` or more."""
+    limits_every: int
+    """The mean interval between raises of cluster limits."""
     transfer_every: int
     auth_toggle_every: int
     """The mean time in microseconds between two commands that randomly enable or disable auth.
@@ -317,6 +319,12 @@ def with_moves(options: Options, seed: int) -> Options:
     )
 
 
+def with_raised_limits(options: Options, seed: int) -> Options:
+    """Let the operator raise limits in some runs."""
+    draw = Draw(random.Random(f"limits {seed}"))
+    return replace(options, limits_every=draw.sometimes(0.4, draw.span(100, 1000) * MILLISECOND, 0))
+
+
 def _with_leases(options: Options, generator: random.Random) -> Options:
     """Add the lease options, using a separate random generator."""
     config = replace(
@@ -445,6 +453,7 @@ def _draw_faults(faults: Draw) -> dict[str, Any]:
         "change_every": faults.rare(0.4, 300, 2500),
         "drains": 0.0,
         "resize_every": 0,
+        "limits_every": 0,
         "core_first": faults.generator.random() < 0.5,
         "slow_reads_every": faults.rare(0.2, 300, 2000),
     }

@@ -354,6 +354,13 @@ def many_leases(options: Options) -> Options:
     )
 
 
+def growing_limits(options: Options) -> Options:
+    """Raise limits often while clients keep reaching the limits on leases."""
+    options = many_leases(options)
+    config = replace(options.config, initial_level=0, leases_max=1, lease_keys_max=1)
+    return replace(options, config=config, limits_every=200 * MILLISECOND)
+
+
 def quiet_successions(options: Options) -> Options:
     """Write rarely, and change leaders and restart nodes often.
 
@@ -622,6 +629,7 @@ PROFILES = (
     repeated_requests,
     toggling_auth,
     many_leases,
+    growing_limits,
     quiet_successions,
     changing_members,
     busy_changes,

@@ -29,8 +29,9 @@ from tests.simulator.checks.leaks import check_no_leaks
 from tests.simulator.checks.stored_data import check_stored_data
 from tests.simulator.faults.auth import create_user_commands
 from tests.simulator.faults.nemesis import Nemesis
-from tests.simulator.options import Options, draw_options
-from tests.simulator.profiles import Profile, general_swarm
+from tests.simulator.faults.raised_limits import LimitRaiser
+from tests.simulator.options import Options, draw_options, with_raised_limits
+from tests.simulator.profiles import Profile, general_swarm, paxos
 from tests.simulator.world.client_links import USER
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.node import Node
@@ -78,6 +79,7 @@ class Simulation:
         self.cluster = Cluster(seed, options, self.scheduler, self.trace)
         OPEN.add(self)
         self.nemesis = Nemesis(self.cluster, random.Random(f"{seed} nemesis"))
+        self.limit_raiser = LimitRaiser(self.cluster, self.nemesis.operator, seed)
 
     def run(self) -> None:
         """Run the workload with faults, repair the faults, and check the results.
@@ -92,6 +94,7 @@ class Simulation:
         elif self.options.request_ids:
             self._raise_level(REQUEST_IDS_LEVEL)
         self.nemesis.start()
+        self.limit_raiser.start()
         self.scheduler.run(until=max(self.scheduler.now, self.options.safety))
         self.end()
 
@@ -138,6 +141,7 @@ class Simulation:
     def settle(self) -> None:
         """Repair the faults and check that clients and replicas make progress."""
         self.nemesis.stop()
+        self.limit_raiser.stop()
         check_stored_data(self.cluster)  # the final state has no leases or unfinished work
         if self.options.core_first:
             self._check_liveness(self.nemesis.repair_core())
@@ -183,7 +187,7 @@ class Simulation:
         missing = self.nemesis.operator.missing() if core is None else ""
         if not missing and core is None and (self.options.drains or self.options.resize_every):
             missing = describe_imbalance(self.cluster)
-        return missing or self.cluster.converged(core)
+        return missing or self.cluster.converged(core) or self.limit_raiser.missing(core)
 
 
 def _has_level(node: Node, level: int) -> bool:
@@ -196,6 +200,8 @@ def run_seed(seed: int, *, profile: Profile = general_swarm, print_lines: bool =
     """Run a seed with `profile`. Failures of the cluster are reported, not raised."""
     # These clients support only one partition; scenario clients support several.
     options = replace(profile(draw_options(seed)), partitions=1, drains=0.0)
+    if profile in (general_swarm, paxos):
+        options = with_raised_limits(options, seed)
     simulation = Simulation(seed, options, print_lines=print_lines)
     return report_on(seed, simulation, simulation.run)
 

@@ -52,8 +52,8 @@ async def test_limit_is_announced_and_raised(tmp_path, capfd):
         assert (len(values), values["session_idle_ms"]) == (17, 1_200_000)
         files = FileBudget.of(Config(), (await kv.cluster_status()).nodes[0].open_files_max)
         assert values["client_connections_max"] == files.client_streams(Config())
-        await kv.backup(tmp_path / "backup")
-    header = BackupReader(io.BytesIO((tmp_path / "backup").read_bytes()), "backup").header
+        await kv.backup(backup := io.BytesIO())
+    header = BackupReader(io.BytesIO(backup.getvalue()), "backup").header
     same, raised = restored(header), restored(header, "--limit=sessions_max=200000")
     assert (raised.settings["leases_max"], raised.settings["sessions_max"]) == (10, 200_000)
     assert same.cluster_id != raised.cluster_id, "nodes with different limits reject each other"

@@ -125,7 +125,7 @@ class Operator:
                     self.send(task.submission)
         self._cluster.scheduler.after(RETRY_INTERVAL, self._work)
 
-    def send(self, submission: Submission) -> bool:
+    def send(self, submission: Submission, generator: random.Random | None = None) -> bool:
         """Send a command to the catalog leader, or to any running node if there is no leader."""
         running = [node for node in self._cluster.members if node.manager is not None]
         leading = [node for node in running if _leads_catalog(node)]
@@ -133,7 +133,7 @@ class Operator:
             return False
         self._last_id += 1
         commands = CommandBatch(submissions=[submission]).SerializeToString()
-        node = self._generator.choice(leading or running)
+        node = (generator or self._generator).choice(leading or running)
         node.put(Proposed(CONNECTION, CATALOG_GROUP, (self._last_id,), commands, identity=USER))
         return bool(leading)
 

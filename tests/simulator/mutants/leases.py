@@ -8,7 +8,9 @@ from kvorum_proto.command_pb2 import LeaseExpire, Result, Submission
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.kv.commands.operations import Operations
+from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.scan import Budget
+from kvorum_server.multigroup import membership, raised_limits
 from kvorum_server.replica.requests import Requests
 
 END_OF_TIME = 1 << 62
@@ -74,3 +76,16 @@ def propose_each_expiry_once(patch: pytest.MonkeyPatch) -> None:
             original(self, submission)
 
     patch.setattr(Requests, "submit_own", submit_own)
+
+
+def switch_limits_with_the_catalog(patch: pytest.MonkeyPatch) -> None:
+    """Each replica raises its lease limits when its node's catalog does, at a different entry."""
+    original = raised_limits.follow_limits
+
+    def follow_limits(catalog, replicas):
+        for replica in replicas:
+            if isinstance(replica.machine, KvMachine):
+                replica.machine._leases.set_limits(catalog.config)
+        return original(catalog, replicas)
+
+    patch.setattr(membership, "follow_limits", follow_limits)

@@ -191,6 +191,7 @@ MUTANTS = (
     Mutant(leases.resume_log_time_from_any_leader, "design: log time", profiles.quiet_successions),
     Mutant(leases.resume_log_time_from_last_entry, "kvorum 0.1.0", profiles.short_elections),
     Mutant(leases.expire_renewed_lease, "etcd#15247", profiles.many_leases),
+    Mutant(leases.switch_limits_with_the_catalog, "design: limits", profiles.growing_limits),
     Mutant(leases.propose_each_expiry_once, "design: log time", profiles.many_leases),
     # Snapshots
     Mutant(state.leave_sessions_out_of_snapshots, "etcd#14571", profiles.frequent_snapshots),

@@ -27,7 +27,14 @@ from kvorum_server.config import KIB, Config
 from kvorum_server.node.limits import LargestMessages
 from tests.simulator.clients.process import Process
 from tests.simulator.faults.schedule import FaultSchedule
-from tests.simulator.options import Draw, Options, draw_options, with_moves, with_partitions
+from tests.simulator.options import (
+    Draw,
+    Options,
+    draw_options,
+    with_moves,
+    with_partitions,
+    with_raised_limits,
+)
 from tests.simulator.profiles import Profile, general_swarm, paxos
 from tests.simulator.scenarios.process_cluster import ProcessCluster
 from tests.simulator.scenarios.resource import Resource
@@ -205,6 +212,7 @@ class ScenarioRun:
         if self.load.level > INITIAL_LEVEL:
             self._raise_level()
         simulation.nemesis.start()
+        self.setup.simulation.limit_raiser.start()
         self._schedule.every(self.load.pause_every, lambda: self._pause(self._random_process()))
         self._schedule.every(self.load.kill_every, lambda: self._kill(self._random_process()))
         simulation.scheduler.run(until=max(simulation.scheduler.now, simulation.options.safety))
@@ -389,6 +397,7 @@ def report_of(
     """
     options = with_partitions(draw_options(seed), seed)
     if profile in (general_swarm, paxos):  # Other profiles decide whether partitions move.
+        options = with_raised_limits(options, seed)
         options = with_moves(options, seed)
     options = adapt(options_for_scenarios(profile(options)))
     load = draw_load(seed)
