@@ -363,6 +363,9 @@ def _repaired(
     and return the repaired log. Older segment files are closed, because they are no longer appended
     to.
     """
+    # A killed process can leave a segment whose name is visible but not durable. A later power
+    # loss would remove it, with the entries that were synced to it.
+    disk.sync_directory()
     segments = [found for found in files if found.number <= reading.end.segment]
     torn_bytes = sum(_repair_segment(found, reading.claim, reading.end) for found in segments)
     spares = list(files[len(segments) :])

@@ -47,6 +47,16 @@ def test_log_without_newest_segments_is_corrupt(lost: int) -> None:
     assert damage.value.file == segment_name(first)
 
 
+def test_opening_makes_the_segment_of_a_killed_process_durable() -> None:
+    disk = filled()
+    newest = segment_name(max(segments(disk)))
+    disk.rename(newest, f"{newest}.tmp")
+    disk.sync_directory()
+    disk.rename(f"{newest}.tmp", newest)
+    opened(disk)
+    assert newest in disk.durable()
+
+
 def test_extent_applies_only_to_boot_that_wrote_it() -> None:
     """The file ``extent`` records the newest log segment. Release 0.1.0 does not update that file,
     so the file is ignored if the node has started again since it was written.
