@@ -12,6 +12,8 @@ from kvorum._kv.fence import Fence
 from kvorum_proto import command_pb2 as wire
 
 _NO_RESPONSE = "the partition of the lock did not respond in time; nothing was written"
+_OVERRUN_SECONDS_MAX = 0.05
+"""How long after its deadline a write waits for the shared request, whose error names the cause."""
 
 _unsent: dict[Hashable, "FenceLocks"] = {}
 """The transactions that further writes can join. Each stays for one iteration of its loop."""
@@ -34,9 +36,8 @@ class FenceLocks:
         """Wait until all keys are locked, and return the id of the transaction."""
         self._deadline = max(self._deadline, deadline)
         await asyncio.wait([self._locking], timeout=deadline - asyncio.get_running_loop().time())
-        if not self._locking.done() and deadline < self._deadline:
+        if not self._locking.done() and deadline + _OVERRUN_SECONDS_MAX < self._deadline:
             raise DeadlineExceeded(_NO_RESPONSE)
-        # At the latest deadline, the request itself fails, and its error names the cause.
         return await asyncio.shield(self._locking)
 
     async def _lock(self) -> wire.TransactionId:
@@ -52,6 +53,7 @@ class FenceLocks:
         try:
             await caller.finish_all(calls)
         except UnknownOutcome as error:
+            caller.connections.pump()  # raises ClientClosed if that was the cause
             raise DeadlineExceeded(_NO_RESPONSE) from error
         self._is_locked = True
         return identity

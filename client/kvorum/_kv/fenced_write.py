@@ -17,13 +17,16 @@ from kvorum._errors import (
     Conflict,
     DeadlineExceeded,
     InvalidRequest,
+    KvorumError,
     Locked,
     TransactionAborted,
+    UnknownOutcome,
 )
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._kv.fence import Fence, check_cluster, find_loss
 from kvorum._kv.fence_locks import fence_locks, reads_of
+from kvorum._operations import INT64_MAX
 from kvorum._types import Duration
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FENCED_COMMANDS_LEVEL
@@ -54,6 +57,7 @@ async def fenced_write(
         try:
             return decoder.decode(await write.attempt())
         except (Conflict, Locked, TransactionAborted) as error:
+            write.is_contended |= isinstance(error, Conflict)
             budget.record_failure(loop.time() - started_at)
             if loss := await find_loss(caller, fences, write.remaining):
                 raise loss from None
@@ -83,6 +87,7 @@ class _FencedWrite:
         for fence in fences:
             self._remote.setdefault(table.group_of(fence._key), []).append(fence)
         self._local = self._remote.pop(group, [])
+        self.is_contended = False
 
     @property
     def remaining(self) -> float:
@@ -130,12 +135,18 @@ class _FencedWrite:
     async def _commit(self, identity: wire.TransactionId) -> wire.Result:
         """Below level 7, commit the command in the transaction. A read supplies its result."""
         caller, command, part = self._caller, self._command, reads_of(self._local)
-        found = wire.GetResult()
+        key, found, must_reread = command.key, wire.GetResult(), False
         if self._arm != "put" or command.previous:
-            query = wire.Query()
-            query.get.key = command.key
-            found = await caller.query(self._route, query, _GET, self.remaining)
-            part.reads.add(key=command.key, mod_revision=found.item.mod_revision)
+            found = await self._get(0)
+            # A read of a busy key is never current at the commit. The history then has the result.
+            if not self.is_contended:
+                part.reads.add(key=key, mod_revision=found.item.mod_revision)
+            elif self._arm == "delete":
+                count = int(found.HasField("item"))
+                part.scans.add(key=key, range_end=key + b"\x00", revision=INT64_MAX, count=count)
+                must_reread = count > 0 and command.previous
+            else:
+                must_reread = True
         part.writes.append(self._operation)
         if self._arm == "put":
             part.writes[0].put.previous = False
@@ -147,6 +158,13 @@ class _FencedWrite:
         response = getattr(result, self._arm)
         # The session makes a retry return the revision of the first copy.
         response.revision = await caller.command(self._route, batch, _COMMITTED, self.remaining)
+        if must_reread:
+            try:
+                found = await self._get(response.revision - 1)
+            except KvorumError as error:  # any other error would invite a retry
+                raise UnknownOutcome(
+                    f"the {self._arm} was applied, but its result could not be read: {error}"
+                ) from error
         if self._arm == "increment":
             response.value = int(found.item.value or 0) + command.by
         elif command.previous and found.HasField("item"):
@@ -154,3 +172,8 @@ class _FencedWrite:
         if self._arm == "delete":
             response.deleted = found.HasField("item")
         return result
+
+    async def _get(self, revision: int) -> wire.GetResult:
+        query = wire.Query()
+        query.get.key, query.get.revision = self._command.key, revision
+        return await self._caller.query(self._route, query, _GET, self.remaining)

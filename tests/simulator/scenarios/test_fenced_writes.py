@@ -10,6 +10,7 @@ import pytest
 
 from kvorum import (
     JSON,
+    ClientClosed,
     DeadlineExceeded,
     Get,
     InvalidRequest,
@@ -127,6 +128,47 @@ def test_results_equal_those_of_plain_writes(is_near, level):
         assert not await lock.locked()
 
     run_client(program, level=level, namespace="shop")
+
+
+@LEVELS
+def test_writes_to_a_busy_key_finish_with_exact_results(level):
+    async def program(kv):
+        key, sums, is_busy = await key_for(kv, False), [], True
+
+        async def add():
+            while is_busy:
+                sums.append(await kv.increment(key))
+
+        async with kv.lock("{l}") as lock, asyncio.TaskGroup() as tasks:
+            for _ in range(3):
+                tasks.create_task(add())
+            options = {"holding": lock, "timeout": 1}
+            fenced = await asyncio.gather(*(kv.increment(key, **options) for _ in range(20)))
+            assert len({*fenced, *sums}) == len(fenced + sums)
+            put = await kv.put(key, "0", previous=True, **options)
+            gone = await kv.delete(key, previous=True, **options)
+            is_busy = False
+        parts = int(put.previous.value), int(gone.previous.value), await kv.increment(key, 0)
+        assert sum(parts) == len(fenced + sums)
+
+    run_client(program, level=level)
+
+
+def test_close_during_the_prepare_is_not_a_timeout():
+    async def program(process):
+        async with process.client() as holder, holder.lock("{l}") as lock, process.client() as kv:
+            key = await key_for(kv, False)
+            await kv.put_many({key: "opens", "{l}": "the sessions"})
+            writing = asyncio.create_task(kv.put(key, "2", holding=lock))
+            while not any(call.arm == "done" for call in kv._caller.dispatcher.pending.calls):
+                assert not writing.done()
+                await asyncio.sleep(1e-5)
+            await asyncio.sleep(1e-5)
+            await kv.close()
+            with pytest.raises(ClientClosed):
+                await writing
+
+    run_processes(program, partitions=4)
 
 
 def test_txn_across_partitions_needs_level_7():
