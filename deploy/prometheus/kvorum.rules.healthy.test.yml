@@ -30,6 +30,8 @@ tests:
       - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n2"}', values: "20 5000 30 9000 4000 10 3000x7 40x110"}
       - {series: 'kvorum_group_states_differ{job="kvorum", instance="n1", group="1"}', values: "0x120"}
       - {series: 'kvorum_snapshots_installed_total{job="kvorum", instance="n1"}', values: "0x60 1x60"}
+      - {series: 'kvorum_limit_used{job="kvorum", instance="n1", limit="sessions_max"}', values: "79x20 95x2 79x200"}
+      - {series: 'kvorum_limit_capacity{job="kvorum", instance="n1", limit="sessions_max"}', values: "100x224"}
       # n1 briefly uses 90% of its storage quota during a compaction. n2 has no quota.
       - {series: 'kvorum_storage_quota_bytes{job="kvorum", instance="n1"}', values: "10e9x120"}
       - {series: 'kvorum_storage_used_bytes{job="kvorum", instance="n1"}', values: "7.9e9x60 9e9x4 6e9x55"}

@@ -72,7 +72,7 @@ def test_request_id_requires_its_feature_level() -> None:
 
 
 def test_rejected_command_does_not_affect_others_in_batch() -> None:
-    large = put(b"k" * (MACHINE._config.key_bytes_max + 1))
+    large = put(b"k" * (MACHINE.config.key_bytes_max + 1))
     admitted = admit_batch(encoded(put(b"a"), large, put(b"c")), 3)
     assert (admitted.ids, admitted.rejected_ids) == ([0, 2], [1])
     assert codes(admitted) == [LIMIT_EXCEEDED]
