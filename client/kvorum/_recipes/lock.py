@@ -11,7 +11,8 @@ import functools
 import inspect
 import sys
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
@@ -41,6 +42,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 _task_holds: ContextVar[tuple[Hold, ...]] = ContextVar("kvorum locks", default=())
 """The acquisitions of the current task, and those of its parents when they created it."""
+_call_locks: ContextVar[tuple[tuple["Lock", "Lock"], ...]] = ContextVar("kvorum calls", default=())
+"""The decorator and its copy for each enclosing call under a shared lock, innermost first."""
 
 
 @traced("lock.", "_client.caller")
@@ -112,16 +115,19 @@ class Lock:
 
         @functools.wraps(function)
         async def call(*args: Any, **kwargs: Any) -> Any:
-            async with self._for_call():
-                return await function(*args, **kwargs)
+            with self._for_call() as lock:
+                async with lock:
+                    return await function(*args, **kwargs)
 
         return cast("F", call)
 
-    def _for_call(self) -> "Lock":
+    @contextmanager
+    def _for_call(self) -> Iterator["Lock"]:
         if self._queue.prefix in self._queue.excluded_by:
-            return self
+            yield self
+            return
         # Sharing one object would admit only one reader or permit holder per process.
-        return Lock(
+        copy = Lock(
             self._client,
             self._queue,
             self._name,
@@ -130,6 +136,15 @@ class Lock:
             cancel_on_loss=self._cancel_on_loss,
             owner=self._owner,
         )
+        previous = _call_locks.set(((self, copy), *_call_locks.get()))
+        try:
+            yield copy
+        finally:
+            _call_locks.reset(previous)
+
+    def _in_call(self) -> "Lock":
+        """Return the copy that the enclosing decorated call holds, or else this lock."""
+        return next((copy for lock, copy in _call_locks.get() if lock is self), self)
 
     def __repr__(self) -> str:
         return f"<Lock {self._name} {'held' if self.held else 'not held'}>"
@@ -137,12 +152,14 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether the lock is held, as far as this process can determine."""
-        return bool(self._entered) and self._entered[-1].contender.is_held
+        entered = self._in_call()._entered
+        return bool(entered) and entered[-1].contender.is_held
 
     @property
     def remaining(self) -> float:
         """The seconds for which the lock stays held even without renewal; 0 if it is not held."""
-        return self._entered[-1].contender.remaining if self._entered else 0.0
+        entered = self._in_call()._entered
+        return entered[-1].contender.remaining if entered else 0.0
 
     @property
     def token(self) -> int:
@@ -151,7 +168,7 @@ class Lock:
         Raises:
             InvalidRequest: The lock has not been acquired.
         """
-        return self._taken().token
+        return self._in_call()._taken().token
 
     @property
     def fence(self) -> Fence:
@@ -161,6 +178,8 @@ class Lock:
             InvalidRequest: The lock has not been acquired.
             LockLost: The caller no longer holds the lock.
         """
+        if (copy := self._in_call()) is not self:
+            return copy.fence
         if self._guarded is None:
             self._taken()
         thread, inherited = calling_thread(), _task_holds.get()
@@ -185,7 +204,7 @@ class Lock:
     @property
     def lost(self) -> asyncio.Event:
         """An event that is set when the lock is lost, and cleared when it is acquired again."""
-        return self._guard.lost
+        return self._in_call()._guard.lost
 
     async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the client that currently holds this lock, which may be this client.
@@ -252,9 +271,9 @@ class Lock:
         if not blocking and timeout not in (None, -1):
             raise InvalidRequest("give either blocking=False or a timeout, not both")
         if self._try_reenter():
-            return self.token
+            return self._taken().token
         if not blocking:
-            return await self._take(None) and self.token
+            return await self._take(None) and self._taken().token
         try:
             await self._wait(
                 self._timeout if timeout is None else None if timeout == -1 else timeout
@@ -263,7 +282,7 @@ class Lock:
             if timeout in (None, -1):
                 raise
             return False
-        return self.token
+        return self._taken().token
 
     async def _wait(self, timeout: Duration | None) -> None:
         owner = current_owner()
@@ -462,7 +481,7 @@ def decorate_blocking(self: BlockingContext[Lock], function: F) -> F:
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:
         local = self._activate()
-        with BlockingLock(local._original._for_call(), local._thread):
+        with local._original._for_call() as lock, BlockingLock(lock, local._thread):
             return function(*args, **kwargs)
 
     return cast("F", call)

@@ -103,3 +103,33 @@ def test_other_thread_needs_the_fence_of_a_reused_lock(kv):
                 pool.submit(kv.put, "k", "3", holding=lock).result()
             kv.run_transaction(lambda t: t.increment("k", 10), holding=lock)
     assert kv.get("k").value == b"12"
+
+
+def test_decorating_permit_stands_for_the_hold_of_each_call(kv):
+    permit, both = kv.semaphore("fencing", permits=2).permit(), threading.Barrier(2)
+
+    @permit
+    def write(key):
+        both.wait(30)
+        kv.put(key, str(permit.token), holding=permit)
+        return permit.held
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(write, ["first", "second"])) == [True, True]
+    assert kv.get("first").value != kv.get("second").value
+    assert not permit.held
+
+
+async def test_decorating_read_lock_reports_the_loss_to_its_call(endpoints):
+    async with AsyncClient(endpoints, timeout=30) as kv:
+        reader = kv.read_write_lock("broken").read()
+
+        @reader
+        async def write():
+            await kv.break_lock("broken", reader.token)
+            with pytest.raises(LockLost):
+                await kv.put("k", "late", holding=reader)
+            await reader.lost.wait()
+
+        with pytest.raises(LockLost):
+            await write()
