@@ -107,6 +107,13 @@ class Options:
     clock_step_ms_max: int
     fill_every: int
     fill_mean: int
+    reclaim_every: int = 0
+    quota_every: int = 0
+    """The mean interval between restarts of a node with a quota near the size of its files."""
+    strand_every: int = 0
+    """The mean interval between reclaims on a disk that stays full for several seconds."""
+    runs_out_of_space: bool = False
+    """Whether the run ends with ``check_writes_resume``."""
     error_every: int
     full_errors: float
     """The fraction of disk errors that are ENOSPC. The others are EIO."""
@@ -263,9 +270,19 @@ def draw_options(seed: int) -> Options:
     # The label is part of the random seed. Changing it would change every run.
     options = _with_auth_toggling(options, Draw(random.Random(f"rights {seed}")))
     options = _with_initial_level(options, Draw(random.Random(f"initial level {seed}")))
+    options = _with_space_faults(options, Draw(random.Random(f"space {seed}")))
     options = replace(options, follower_reads=random.Random(f"followers {seed}").random() < 0.5)
     return (
         with_large_values(options) if random.Random(f"values {seed}").random() < 0.15 else options
+    )
+
+
+def _with_space_faults(options: Options, draw: Draw) -> Options:
+    """Add reclaims and quotas to most of the runs that have full disks."""
+    if not options.fill_every:
+        return options
+    return replace(
+        options, reclaim_every=draw.rare(0.8, 300, 2000), quota_every=draw.rare(0.5, 1000, 3000)
     )
 
 

@@ -586,6 +586,38 @@ def changing_replicas(options: Options) -> Options:
     )
 
 
+def scarce_space(options: Options) -> Options:
+    """Mix quotas, full disks and reclaims with crashes, raised limits and member changes."""
+    quiet = short_elections(options)
+    config = replace(
+        quiet.config,
+        tick_ms=50,  # a discard takes seconds
+        state_hash_interval_ms=5000,
+        # As in production, the reserve exceeds the log that a checkpoint keeps.
+        disk_reserve_bytes=32 * KIB,
+        segment_bytes=4 * KIB,
+        log_tail_entries=min(quiet.config.log_tail_entries, 1),
+    )
+    return replace(
+        quiet,
+        config=config,
+        leases=options.leases,
+        clients=2,
+        operations_max=100,
+        fill_every=10 * SECOND,
+        strand_every=4 * SECOND,
+        quota_every=8 * SECOND,
+        reclaim_every=SECOND,
+        crash_every=8 * SECOND,
+        pause_every=8 * SECOND,
+        partition_every=8 * SECOND,
+        change_every=6 * SECOND,
+        safety=16 * SECOND,
+        limits_every=2 * SECOND,
+        runs_out_of_space=True,
+    )
+
+
 def first_feature_level(options: Options) -> Options:
     """Start the cluster at feature level 1, like one that was created by release 0.1."""
     return replace(options, config=replace(options.config, initial_level=1))
@@ -640,6 +672,7 @@ PROFILES = (
     slow_watchers,
     large_deletes,
     old_disks,
+    scarce_space,
     write_quorum_of_two,
     regional_network,
     continental_network,

@@ -26,6 +26,7 @@ from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.checks.final_checks import check_run
 from tests.simulator.checks.idle_log_time import check_idle_log_time
 from tests.simulator.checks.leaks import check_no_leaks
+from tests.simulator.checks.space_recovery import check_writes_resume
 from tests.simulator.checks.stored_data import check_stored_data
 from tests.simulator.faults.auth import create_user_commands
 from tests.simulator.faults.nemesis import Nemesis
@@ -97,6 +98,8 @@ class Simulation:
         self.limit_raiser.start()
         self.scheduler.run(until=max(self.scheduler.now, self.options.safety))
         self.end()
+        if self.options.runs_out_of_space:
+            check_writes_resume(self.cluster)
 
     def _raise_level(self, level: int) -> None:
         """Raise the feature level on all nodes before any fault is injected."""

@@ -38,6 +38,8 @@ def busy(seed: int) -> Options:
         nodes=3,
         crash_every=0,
         fill_every=0,
+        reclaim_every=0,
+        quota_every=0,
         error_every=0,
         flip_every=0,
         corrupt_rows_every=0,

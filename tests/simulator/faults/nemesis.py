@@ -20,6 +20,7 @@ from tests.simulator.faults.link_faults import LinkFaults
 from tests.simulator.faults.operator import Operator
 from tests.simulator.faults.overthrow import Overthrow
 from tests.simulator.faults.schedule import FaultSchedule
+from tests.simulator.faults.space_faults import SpaceFaults
 from tests.simulator.world.cluster import Cluster
 from tests.simulator.world.disk import Killed
 from tests.simulator.world.node import Node
@@ -43,6 +44,8 @@ class Nemesis:
         self._links = LinkFaults(cluster, self._schedule, self._victim)
         self._overthrow = Overthrow(cluster, generator)
         self._disks = DiskFaults(cluster, self._schedule, self._victim, self._restart_later)
+        own_schedule = FaultSchedule(cluster.scheduler, random.Random(f"{cluster.seed} space"))
+        self._space = SpaceFaults(cluster, own_schedule, self._restart)
         self.operator = Operator(cluster, self._schedule)
         self._repairing = False
         self._core: list[Node] = []
@@ -68,10 +71,12 @@ class Nemesis:
         self.operator.start()
         self._links.start()
         self._disks.start()
+        self._space.start()
 
     def stop(self) -> None:
         """Stop injecting faults, without repairing existing ones."""
         self._schedule.stop()
+        self._space.stop()
         self.operator.pause()
         self._overthrow.over = True
 
@@ -86,6 +91,7 @@ class Nemesis:
         cluster = self._cluster
         self._cluster.end_copies()
         for node in cluster.members:
+            self._remove_quota(node)
             if not node.alive:
                 node.ambush = None
                 node.free_disk()
@@ -186,9 +192,15 @@ class Nemesis:
         self._cluster.network.repair_all()
         self._cluster.end_copies()
         for node in self._cluster.machines:
+            self._remove_quota(node)
             self._repair_node(node)
         self._point_addresses()
         self._cluster.links_changed()
+
+    def _remove_quota(self, node: Node) -> None:
+        if node.config.storage_quota_bytes:
+            node.set_quota(0)
+            self._cluster.links_changed()
 
     def _repair_node(self, node: Node) -> None:
         node.ambush = None

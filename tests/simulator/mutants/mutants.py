@@ -25,6 +25,7 @@ from tests.simulator.mutants import (
     paxos,
     recipes,
     shell,
+    space,
     starvation,
     state,
     transactions,
@@ -376,6 +377,9 @@ MUTANTS = (
         profiles.continental_network,
         scenario="readers under load",
     ),
+    # Disk space
+    Mutant(space.discard_needed_replica, "docs/operate/disk-space.md", profiles.scarce_space),
+    Mutant(space.keep_stranded_replica, "docs/operate/disk-space.md", profiles.scarce_space),
 )
 """All cluster mutants. References such as ``etcd#741`` are issues of other systems."""
 

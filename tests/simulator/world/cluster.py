@@ -66,6 +66,7 @@ class Cluster:
     """Whether the workload's leases are all short enough to expire during the run."""
 
     def __init__(self, seed: int, options: Options, scheduler: Scheduler, trace: Trace) -> None:
+        self.seed = seed
         self.options = options
         self.scheduler = scheduler
         self.trace = trace
@@ -441,8 +442,10 @@ class Cluster:
         if self.turns % (INVARIANTS_EVERY * self.check_interval_factor) == 0:
             node.manager.check_invariants()
         for transition in effects.transitions:
-            # The product also compares states, and may detect only injected corruption.
-            if transition.name in ("states differ", "state lost"):
+            if transition.name == "state lost" and node.reclaims:
+                self._check_discard(node, transition.group)
+            elif transition.name in ("states differ", "state lost"):
+                # The product also compares states, and may detect only injected corruption.
                 known = transition.group in self.corrupted_groups
                 require(known, f"{node.name}: {transition.name} {transition.details}")
         if node.manager.has_bootstrapped and not node.has_joined:
@@ -468,6 +471,27 @@ class Cluster:
             if is_due and self._compared.get((node.number, group)) != position:
                 self._compared[node.number, group] = position
                 self.compare_rows(node, group)
+
+    def _check_discard(self, node: Node, group: GroupId) -> None:
+        """Check that the cluster did not need the state that a reclaim has discarded."""
+        self.count("stranded replica discarded")
+        what = f"{node.name} discarded its state of group {group}"
+        require(node.core.manager.disk_full, f"{what}, although its disk is not full")
+        # The last process of a node that is down shows what the node can recover.
+        intact = {
+            other: replica.consensus.commit
+            for other in self.members
+            if (replica := other.core.manager.replicas.get(group))
+            and not replica.consensus.rebuilding
+        }
+        own = node.core.manager.replicas[group]
+        lag = max(intact.values(), default=-1) - own.applied[0]
+        require(lag >= 0, f"{what}, which was the newest copy")
+        configuration = own.consensus.configuration
+        others = {
+            one.replica for one in configuration.members if self.node_of(one.identity) in intact
+        }
+        require(lag > 0 or can_serve(configuration, others), f"{what}, which the quorum needs")
 
     def compare_rows(self, node: Node, group: GroupId) -> None:
         """Check that the replica of `group` on `node` stores the same data as the other replicas.

@@ -149,6 +149,8 @@ class SimulatedDisk:
     def __init__(self, random: Random, capacity_bytes: int = 1 << 40) -> None:
         self.random = random
         self.capacity_bytes = capacity_bytes
+        self.engine_bytes = 0
+        """The size of the storage engine's files."""
         self.fail_next_sync = False
         self.generation = 0
         self.syncs = 0
@@ -205,7 +207,8 @@ class SimulatedDisk:
 
     def free_bytes(self) -> int:
         """Return the capacity minus the size of the visible files."""
-        return self.capacity_bytes - sum(len(node.content) for node in self._names.values())
+        log_bytes = sum(len(node.content) for node in self._names.values())
+        return self.capacity_bytes - self.engine_bytes - log_bytes
 
     def total_bytes(self) -> int:
         """Return the capacity."""

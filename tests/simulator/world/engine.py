@@ -14,6 +14,9 @@ with the write-ahead log.
 
 While ``read_seconds`` is set, each read of a row outside a small cache advances ``clock``.
 
+After ``mount``, durable rows use the space of a disk. Deleted and overwritten rows keep their space
+until ``rewrite``, or until new rows have caused enough background compaction.
+
 ``copy`` returns a backup.
 """
 
@@ -22,9 +25,10 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from weakref import WeakSet
 
-from kvorum_server.storage.engine import space_prefix
+from kvorum_server.storage.engine import DataSize, EngineStats, space_prefix
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.memory import MemoryEngine, MemorySnapshot
+from tests.simulator.world.disk import SimulatedDisk
 
 Row = tuple[bytes, bytes]
 
@@ -34,6 +38,8 @@ BLOCK_ROWS = 8
 """The number of rows that a scan gets from one disk read."""
 READAHEAD_ROWS = 256
 """The same for a bulk scan."""
+REWRITE_STEPS = 4
+"""A rewrite needs free space for this part of the live rows."""
 
 
 class SimulatedSnapshot(MemorySnapshot):
@@ -87,10 +93,15 @@ class SimulatedEngine(MemoryEngine):
         "_cached",
         "_cached_blocks",
         "_corrupt",
+        "_disk",
         "_durable",
+        "_durable_bytes",
         "_fallback_state",
         "_flushed",
+        "_garbage_bytes",
         "_randomness",
+        "_unflushed",
+        "_unflushed_bytes",
         "read_seconds",
         "waited",
         "was_corrupt",
@@ -102,6 +113,10 @@ class SimulatedEngine(MemoryEngine):
         self._durable: dict[bytes, bytes] = {}
         self._batches: list[dict[bytes, bytes | None]] = []
         self._flushed = 0
+        self._disk: SimulatedDisk | None = None
+        self._durable_bytes = self._garbage_bytes = self._unflushed_bytes = 0
+        self._unflushed: dict[bytes, int] = {}
+        """The size of the newest unflushed version of each row."""
         self._fallback_state: dict[bytes, bytes] = {}
         self._corrupt: frozenset[bytes] = frozenset()
         self.was_corrupt = False
@@ -179,6 +194,7 @@ class SimulatedEngine(MemoryEngine):
         if self._corrupt:
             self._corrupt -= rows.keys()
         self._batches.append(dict(rows))
+        self._count_unflushed(rows)
 
     def start_flush(self) -> int:
         """Start a flush and return the number of writes that it will cover."""
@@ -190,10 +206,7 @@ class SimulatedEngine(MemoryEngine):
             "a flush cannot cover writes that have not happened"
         )
         done = max(0, flush_position - self._flushed)
-        for batch in self._batches[:done]:
-            _apply(self._durable, batch)
-        del self._batches[:done]
-        self._flushed += done
+        self._store(done)
 
     def flush(self) -> None:
         """Make all writes durable immediately."""
@@ -203,12 +216,78 @@ class SimulatedEngine(MemoryEngine):
         """Discard the unflushed writes after a random batch boundary."""
         unflushed = len(self._batches)
         kept = self._randomness.choice((0, unflushed, self._randomness.randint(0, unflushed)))
-        for batch in self._batches[:kept]:
-            _apply(self._durable, batch)
-        self._flushed += kept
+        if self._disk is None or self.fits(self._flushed + kept):
+            self._store(kept)
         self._batches.clear()
         self.was_corrupt = self.is_corrupt
         self._recover(self._durable)
+
+    # --- Disk space ---
+
+    def mount(self, disk: SimulatedDisk) -> None:
+        """Keep the files on `disk`, in place of those of any other engine."""
+        self._disk = disk
+        self._use_disk()
+
+    def data_size(self) -> DataSize:
+        """See ``Engine``."""
+        if self._disk is None:
+            return super().data_size()
+        return DataSize(self._disk.engine_bytes, self._unflushed_bytes)
+
+    def stats(self) -> EngineStats:
+        """See ``Engine``."""
+        disk_bytes = 0 if self._disk is None else self._disk.engine_bytes
+        return EngineStats(disk_bytes=disk_bytes, memory_bytes=self._bytes, pressure=0.0)
+
+    def usable_bytes(self, free_bytes: int) -> int:
+        """See ``Engine``."""
+        return max(0, free_bytes - self._unflushed_bytes - self._durable_bytes // REWRITE_STEPS)
+
+    def can_flush(self, free_bytes: int) -> bool:
+        """See ``Engine``."""
+        return self._unflushed_bytes <= free_bytes
+
+    def fits(self, flush_position: int) -> bool:
+        """Return whether the disk has space for the flush that returned `flush_position`."""
+        assert self._disk is not None
+        return _size(self._merged(flush_position - self._flushed)) <= self._disk.free_bytes()
+
+    def rewrite(self) -> bool:
+        """Free the space of deleted rows. Return False if the disk is too full for that."""
+        assert self._disk is not None
+        if self._disk.free_bytes() < self._durable_bytes // REWRITE_STEPS:
+            return False
+        self._garbage_bytes = 0
+        self._use_disk()
+        return True
+
+    def _merged(self, batches: int) -> dict[bytes, bytes | None]:
+        return {key: value for batch in self._batches[:batches] for key, value in batch.items()}
+
+    def _store(self, batches: int) -> None:
+        """Make the oldest `batches` batches durable."""
+        rows = self._merged(batches)
+        replaced, added = _size({key: self._durable.get(key) for key in rows}), _size(rows)
+        self._durable_bytes += added - replaced
+        self._garbage_bytes = max(0, self._garbage_bytes - added) + replaced
+        self._use_disk()
+        _apply(self._durable, rows)
+        del self._batches[:batches]
+        self._flushed += batches
+        self._unflushed, self._unflushed_bytes = {}, 0
+        for batch in self._batches:
+            self._count_unflushed(batch)
+
+    def _count_unflushed(self, rows: Mapping[bytes, bytes | None]) -> None:
+        for key, value in rows.items():
+            size = 0 if value is None else len(key) + len(value)
+            self._unflushed_bytes += size - self._unflushed.get(key, 0)
+            self._unflushed[key] = size
+
+    def _use_disk(self) -> None:
+        if self._disk is not None:
+            self._disk.engine_bytes = self._durable_bytes + self._garbage_bytes
 
     # --- Corruption ---
 
@@ -244,6 +323,11 @@ class SimulatedEngine(MemoryEngine):
     def _recover(self, rows: Mapping[bytes, bytes]) -> None:
         super().__init__()
         super().write(rows)
+        self._durable_bytes, self._unflushed, self._unflushed_bytes = self._bytes, {}, 0
+
+
+def _size(rows: Mapping[bytes, bytes | None]) -> int:
+    return sum(len(key) + len(value) for key, value in rows.items() if value is not None)
 
 
 def _check_readable(key: bytes, corrupt: frozenset[bytes]) -> None:

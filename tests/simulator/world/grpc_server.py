@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable
 
 from kvorum_server.clients.logins import Logins
+from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.api import EtcdApi
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.node.node_core import NodeCore
@@ -82,8 +83,8 @@ class GrpcServer:
             guard=guard,
             logins=Logins(core.manager.access, lambda **_: None),
             tasks=self._tasks,
-            status=None,  # Only maintenance calls use these two.
-            reclaims=None,
+            status=None,  # Only maintenance calls use it.
+            reclaims=ReclaimService(core),
         )
         self._http2 = Http2Server(
             {**self._gateway.methods, **etcd.grpc_methods},

@@ -81,6 +81,8 @@ class Node:
         """Whether the last process started with a lost state."""
         self._state_is_corrupt = False
         """Whether a process found the state corrupt, so that the next one discards it."""
+        self.reclaims = 0
+        """The number of unfinished reclaim requests."""
         self.ambush: Ambush | None = None
         self.slowness = 1.0
         """The factor by which turns are slowed down."""
@@ -145,6 +147,7 @@ class Node:
         require(not is_damaged, f"{self.name} started with a corrupt log and did not detect it")
         require(not self.disk.damaged, f"{self.name} kept a corrupt retained segment")
         self.manager = self._make_host(recovered)
+        self.engine.mount(self.disk)
         config = replace(
             self.config,
             name=self.name,
@@ -287,6 +290,7 @@ class Node:
         self.incarnation += 1
         self.paused = self.stopping = False
         self.ambush = None
+        self.reclaims = 0
         self._deferred.clear()
         self._busy_until = 0
         if self.clients is not None:
@@ -517,10 +521,35 @@ class Node:
         flush_position = self.engine.start_flush()
 
         def finish() -> None:
-            self.engine.finish_flush(flush_position)
-            done(True)
+            if fits := self.engine.fits(flush_position):
+                self.engine.finish_flush(flush_position)
+            done(fits)
 
         self._after_disk(self.world.options.flush_mean, finish)
+
+    def rewrite(self, done: Callable[[bool], None]) -> None:
+        """See ``Driver``."""
+        self.world.count("files rewritten")
+        self._after_disk(self.world.options.flush_mean, lambda: done(self.engine.rewrite()))
+
+    def reclaim(self, revisions: dict[GroupId, int]) -> None:
+        """Request a reclaim, as ``Cluster.Reclaim`` does."""
+
+        def done(error: str) -> None:
+            self.reclaims -= 1
+            self.world.count("reclaim failed" if error else "reclaim finished")
+            self.world.trace.note(self.name, f"reclaim: {error or 'finished'}")
+
+        self.reclaims += 1
+        self.world.trace.note(self.name, "reclaim requested")
+        self.core.reclaim(revisions, done)
+
+    def set_quota(self, size_bytes: int) -> None:
+        """End any process, so that the next one has a storage quota of `size_bytes`."""
+        self.world.trace.note(self.name, f"quota of {size_bytes} bytes")
+        self.config = replace(self.config, storage_quota_bytes=size_bytes)
+        if self.alive:
+            self.crash(power_loss=False)
 
     def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
         """See ``Driver``."""

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from kvorum_server.storage.errors import EngineDamage
+from tests.simulator.world.disk import SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 
 
@@ -132,3 +133,19 @@ def test_engine_copy_has_durable_state_and_is_independent() -> None:
     clone = engine.copy(random.Random(2))
     engine.write(batch(3))
     assert (last(clone), last(engine)) == (1, 3)
+
+
+def test_deleted_rows_use_disk_space_until_a_rewrite() -> None:
+    disk, engine = SimulatedDisk(random.Random(1), 150), SimulatedEngine(random.Random(1))
+    engine.mount(disk)
+    engine.write({b"a": bytes(99)})
+    engine.flush()
+    engine.write({b"a": None, b"b": bytes(99)})
+    assert not engine.can_flush(disk.free_bytes())
+    engine.write({b"b": None})
+    assert engine.can_flush(disk.free_bytes())
+    engine.flush()
+    engine.crash()
+    assert disk.free_bytes() == 50
+    assert engine.rewrite()
+    assert disk.free_bytes() == 150
