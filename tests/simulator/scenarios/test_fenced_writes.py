@@ -24,6 +24,7 @@ from kvorum import (
 from kvorum._core.results import DECIDED, PUT
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.fence import Fence
+from kvorum._kv.fence_locks import fence_locks
 from kvorum._kv.fenced_write import fenced_write
 from kvorum_proto import command_pb2 as wire
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
@@ -377,6 +378,22 @@ def test_txn_at_the_operation_limit_names_holding(is_near):
             await kv.txn(then=reads[1:], holding=lock)
             with pytest.raises(LimitExceeded, match="each lock in holding"):
                 await kv.txn(then=reads, holding=lock)
+
+    run_client(program)
+
+
+def test_shared_transaction_lasts_until_its_last_write_ends():
+    async def program(kv):
+        home, other = [(await kv.partition_of(k)).group for k in ("{l}", await key_for(kv, False))]
+
+        async def count_transactions_after(seconds):
+            with fence_locks(kv._caller, other, {home: [lock.fence]}, is_read_only=True) as locks:
+                await locks.acquired(asyncio.get_running_loop().time() + 10)
+                await asyncio.sleep(seconds)
+                return len(await kv.transactions())
+
+        async with kv.lock("{l}") as lock:
+            assert await asyncio.gather(*map(count_transactions_after, (0, 2))) == [1, 1]
 
     run_client(program)
 
