@@ -149,28 +149,41 @@ class Reclaims:
 
     def _discard_stranded(self) -> Iterator[None]:
         """Discard the state of the replicas that stay stranded, if that can free enough space."""
-        config, space = self._config, self._space
-        suspects = {one: one.applied for one in self._replicas.values() if not one.is_leader}
-        # A replica must stay stranded for a whole election timeout, so that it notices a failed
-        # leader first. Count ticks, because the clock also advances while the process is paused.
-        for tick in range(-stranded_ms(config) // config.tick_ms, config.election_ticks_max):
-            yield
-            suspects = {
-                one: applied
-                for one, applied in suspects.items()
-                if self._replicas.get(one.group) is one
-                and one.applied == applied
-                and (tick < 0 or is_stranded(self._activate(one)))
-            }
-            if not suspects or not space.status.is_full:
-                return
-        if self._tick.unused_bytes + self._engine.stats().disk_bytes < space.status.resume_bytes:
+        stranded = yield from self._find_stranded()
+        free_bytes = self._tick.unused_bytes + self._engine.stats().disk_bytes
+        if free_bytes < self._space.status.resume_bytes:
             return
-        self._stranded += suspects
+        self._stranded += stranded
         deadline = self._now + CATCH_UP_MS
-        for key in [MetaRow.key(one.space) for one in suspects]:
+        for key in [MetaRow.key(one.space) for one in stranded]:
             while self._engine.get(key) and self._now < deadline:
                 yield
+
+    def _find_stranded(self) -> Generator[None, None, list[Replica]]:
+        # A replica must stay stranded for a whole election timeout, so that it notices a failed
+        # leader first. Count ticks, because the clock also advances while the process is paused.
+        config, timeout = self._config, self._config.election_ticks_max
+        ticks_min = stranded_ms(config) // config.tick_ms + timeout
+        since: dict[tuple[Replica, int], int] = {}
+        stranded: list[Replica] = []
+        for tick in range(3 * ticks_min):
+            yield
+            followers = [one for one in self._replicas.values() if not one.is_leader]
+            if not followers or not self._space.status.is_full:
+                return []
+            found = [(one, one.applied[0]) for one in followers if is_stranded(self._activate(one))]
+            since = {position: since.get(position, tick) for position in found}
+            stranded = [one for (one, _), start in since.items() if tick - start >= timeout]
+            # A follower can fall behind during the wait, when the other nodes have freed space.
+            if tick >= ticks_min and all(
+                one in stranded
+                or one.group == CATALOG_GROUP
+                or one.is_fresh(timeout * config.tick_ms)
+                or not one.consensus.has_leader_contact
+                for one in followers
+            ):
+                break
+        return stranded
 
     def _catch_up(self, request: ReclaimRequested) -> Steps:
         deadline, has_run = self._now + CATCH_UP_MS, False

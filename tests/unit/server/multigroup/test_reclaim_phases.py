@@ -92,6 +92,17 @@ def test_follower_that_fills_up_during_the_request_is_discarded() -> None:
     assert full.reclaimed == {1: ""}
 
 
+def test_follower_that_falls_behind_during_the_request_is_discarded() -> None:
+    cluster = trio(RESERVED)
+    leader, full, _ = cluster.machines
+    full.free_bytes = 0
+    full.turn(ReclaimRequested(1, {}))
+    cluster.tick(80)
+    assert writes(cluster, leader, b"k")
+    cluster.tick(2 * STRANDED_MS // RESERVED.tick_ms)
+    assert full.replica.consensus.rebuilding
+
+
 def test_second_reclaim_of_a_discarded_follower_succeeds() -> None:
     cluster = trio(RESERVED)
     leader, full, _ = cluster.machines
