@@ -17,11 +17,12 @@ from kvorum._cluster.partitions import PartitionMethods
 from kvorum._cluster.users import UserMethods
 from kvorum._core.balancing import Balancing
 from kvorum._core.endpoints import endpoints_of
-from kvorum._errors import InvalidRequest
+from kvorum._errors import ClientClosed, InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._io.channel import Transport
 from kvorum._io.connector import Security, tls_of
 from kvorum._io.environment import Environment
+from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import Login, login_of
 from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._io.relays import Relays
@@ -175,13 +176,18 @@ class AsyncClient(
         super().__init__(
             new_caller(login_of(user, password, token, self._variables, password_file))
         )
-        self._new_caller = new_caller
+        self._new_caller, self._transport = new_caller, transport
 
     def _copy(self) -> Self:
         """Return an unconnected client with these settings. No variable or file is read again."""
+        if self._transport == "grpc" and self._caller.connections.is_inherited:
+            raise ClientClosed(
+                "gRPC does not work in a child if it was in use before the fork; make the first "
+                "call after the fork, or use transport 'frames'"
+            )
         copy, login = object.__new__(type(self)), self._caller.environment.login
         KeyValue.__init__(copy, self._new_caller(login and login.copy()))
-        copy._new_caller = self._new_caller
+        copy._new_caller, copy._transport = self._new_caller, self._transport
         return copy
 
     async def __aenter__(self) -> Self:
@@ -269,5 +275,7 @@ def _check_transport(transport: str) -> None:
     if transport not in get_args(Transport):
         choices = ", ".join(map(repr, get_args(Transport)))
         raise InvalidRequest(f"transport is {transport!r}; it must be one of {choices}")
+    if transport == "grpc" and has_green_threads():
+        raise InvalidRequest(GRPC_NEEDS_THREADS)
     if transport == "grpc" and find_spec("grpc") is None:
         raise InvalidRequest("transport 'grpc' needs grpcio: pip install 'kvorum[grpc]'")

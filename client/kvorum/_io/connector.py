@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.channel import Dialled, LookUp, Transport
+from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import LoggedIn, Login
 from kvorum._io.relays import Relays
 from kvorum_proto.net.endpoints import Answer, DnsName
@@ -102,6 +103,8 @@ class Connector:
                 if self._relays is not None:
                     options["on_connect"] = partial(self._relays.reached, address)
                 return await dial(address, method, **options)
+            if has_green_threads():  # patched after the client was created
+                raise StreamBroken(GRPC_NEEDS_THREADS)
             from kvorum_proto.wire import grpc_stream  # optional dependency
 
             return await grpc_stream.dial(address, method, **options)

@@ -16,6 +16,10 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.0005, 0.02
+GRPC_NEEDS_THREADS = (
+    "transport 'grpc' cannot run after gevent or eventlet has patched threads; use transport "
+    "'frames', or a worker with real threads"
+)
 
 
 def _library() -> Any:
@@ -42,6 +46,11 @@ def unpatched(module: str, name: str) -> Any:
 
 thread_id: Callable[[], int] = unpatched("_thread", "get_ident")
 start_thread: Callable[..., int] = unpatched("_thread", "start_new_thread")
+
+
+def has_green_threads() -> bool:
+    """Return whether `threading.Thread` starts a greenlet. gRPC's poller would never yield."""
+    return _library() is not None and threading.get_ident() != thread_id()
 
 
 def current_greenlet() -> Any:

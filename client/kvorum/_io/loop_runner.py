@@ -70,7 +70,10 @@ class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `
             with suppress(RuntimeError):  # the loop is closed
                 self.call_soon_threadsafe(lambda: future.done() or settle())
 
-        start_thread(run, ())
+        try:
+            start_thread(run, ())
+        except RuntimeError:  # Python 3.12 starts no threads in an `atexit` handler
+            run()
         return future
 
 
@@ -87,7 +90,7 @@ class LoopRunner:
         self.thread: dict[str, int] = {}
         """Maps "id" to the loop's thread once that has started."""
         self._close = close
-        self._has_ended = False
+        self._is_started = self._has_ended = False
         self._waker: _socket.socket | None = None
 
     @property
@@ -98,12 +101,15 @@ class LoopRunner:
     def start(self, failed: Callable[[Exception], object]) -> None:
         """Start the thread, or pass the error to `failed`. Safe to repeat, also concurrently."""
         create_hub()
+        was_started, self._is_started = self._is_started, True
         try:
             start_thread(self._serve, (failed,))
         except RuntimeError as error:
             if "new thread" not in str(error):  # raised by a signal handler
                 raise
-            failed(error)
+            if not was_started:  # otherwise an earlier thread is about to run the loop
+                self._is_started = False
+                failed(error)
 
     def post(self, callback: Callable[[], object]) -> None:
         """Schedule `callback` in the loop, unless the loop stops first. Thread-safe."""
@@ -143,6 +149,7 @@ class LoopRunner:
                     end.setblocking(False)
                 loop = _EventLoop(_selector())
             except OSError as error:  # no file descriptors; the next call tries again
+                self._is_started = False
                 failed(error)
                 self.thread.clear()
                 return

@@ -158,6 +158,8 @@ class LoopCall(Generic[T]):
         if self._start_error is not None:
             raise self._start_error
         if not self.is_over or self._task is None or self._task.cancelled():
+            if self.loop.process != current_process():
+                raise ClientClosed("the call started before a fork, so only the parent finishes it")
             raise ClientClosed("the client was closed during the call")
         return self._task.result()
 

@@ -34,8 +34,8 @@ def usage():
 def raises(kind, call):
     try:
         call()
-    except kind:
-        return True
+    except kind as error:
+        return repr(error)
 
 def in_child(check):
     if not (child := os.fork()):
@@ -175,6 +175,53 @@ def test_fork_without_hooks_is_detected(cluster: Cluster) -> None:
     )
 
 
+def test_call_that_spans_a_fork_finishes_only_in_the_parent(cluster: Cluster) -> None:
+    code = """
+    def body(t):
+        t.put("k", "")
+        if child := os.fork():
+            assert os.waitpid(child, 0)[1] == 0
+
+    try:
+        client().run_transaction(body)
+    except kvorum.ClientClosed as error:
+        sys.exit("before a fork" not in str(error))
+    assert client().get("k").version == 1
+    """
+    check(code, cluster.endpoints)
+
+
+def test_grpc_after_a_fork_or_under_gevent_fails_with_the_cause(cluster: Cluster) -> None:
+    code = """
+    def child():
+        os._exit("gRPC" not in str(raises(kvorum.ClientClosed, lambda: kv.get("k"))))
+
+    os.environ["GRPC_VERBOSITY"] = "NONE"
+    with client(transport="grpc") as kv:
+        kv.get("k")
+        in_child(child)
+    """
+    check(code, cluster.endpoints)
+    code = f"""
+    kv = client(transport="grpc")
+    {GEVENT}
+    assert "gevent" in str(raises(kvorum.InvalidRequest, lambda: client(transport="grpc")))
+    assert "gevent" in str(raises(kvorum.Unavailable, lambda: kv.status(sys.argv[1])))
+    """
+    check(code, cluster.nodes[0].address)
+
+
+def test_started_client_works_when_no_further_thread_can_start(cluster: Cluster) -> None:
+    code = """
+    sys.setswitchinterval(10)  # the thread does not run before the call waits
+    kv = client()
+    kv._thread._runner.start(print)  # as on Python 3.12, for calls in `atexit` handlers
+    threading.stack_size(1 << 60)
+    kv.put("k", "")
+    """
+    check(code, cluster.endpoints.replace("127.0.0.1", "localhost"))
+
+
 def test_uwsgi_master_that_uses_a_client_warns(cluster: Cluster) -> None:
     def output_of(use: str, *options: str) -> str:
         code = f"import kvorum, os; kvorum.Client({cluster.endpoints!r}).{use}; os._exit(0)"
@@ -302,8 +349,9 @@ def test_dropped_client_lives_while_it_holds_a_lock_or_is_in_use(cluster: Cluste
     client().lock("forever", ttl=6).acquire()
     gc.collect()
     with client() as kv:
+        (lease,) = kv.leases()
         assert not kv.lock("forever").acquire(timeout=1.5)
-        kv.revoke_lease(kv.leases()[0].id)
+        kv.revoke_lease(lease.id)
     assert counter.add(1) == 2
     del counter
     until(lambda: usage() == before)
