@@ -315,6 +315,8 @@ class MemberMethods(KeyValue):
         submission = Submission()
         submission.raise_level.level = as_whole(level, "level", UINT32_MAX)
         await _change(self._caller, submission, timeout)
+        directory = self._caller.dispatcher.directory
+        directory.level = max(directory.level, level)  # the nodes announce it a few ticks later
 
     async def transfer_leadership(
         self, group: int, target: str = "", *, timeout: Duration | None = None

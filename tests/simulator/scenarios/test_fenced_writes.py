@@ -180,7 +180,6 @@ def test_txn_across_partitions_needs_level_7():
                 with pytest.raises(InvalidRequest, match="feature level 7"):
                     await write(kv, key, lock)
             await kv.raise_level(7)
-            await asyncio.sleep(2)  # nodes announce the level within eight ticks
             result = await kv.txn(then=[Put(key, "1"), Get(key)], holding=lock)
             assert result.results[1] == await kv.get(key)
 
