@@ -18,6 +18,7 @@ import functools
 import sys
 import threading
 import weakref
+from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, suppress
 from types import TracebackType
@@ -421,11 +422,13 @@ class BlockingContext(Blocking[C_co]):
 class Reopening(BlockingContext[C_co]):
     """The base class of views. A forked child enters an open one again when it first uses it."""
 
+    @abstractmethod
     def _is_open(self) -> bool:
-        raise NotImplementedError
+        """Return whether the view has been entered and not closed."""
 
+    @abstractmethod
     def _mark_closed(self) -> None:
-        raise NotImplementedError
+        """Mark the view as closed, without I/O."""
 
     def _state(self) -> Self:
         holder: Self = self if self._active is None else self._active

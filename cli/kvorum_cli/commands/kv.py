@@ -29,7 +29,7 @@ from kvorum import (
 )
 from kvorum_cli.commands.txn_across import apply_txn
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.guarded.fences import holding_option
+from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import input_name, open_input
 from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, settings
 from kvorum_cli.views.output import (

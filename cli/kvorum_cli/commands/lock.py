@@ -18,8 +18,8 @@ import click
 
 from kvorum import AsyncClient, Job, Lock, Locked
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.fences import fence_variables
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
-from kvorum_cli.guarded.fences import fence_variables
 from kvorum_cli.guarded.held_command import run_while_held
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.views.output import escape, name_of, write_note

@@ -34,7 +34,7 @@ from kvorum_cli.commands.kv import STANDARD_INPUT, item_line, read_file
 from kvorum_cli.commands.txn_across import apply_txn
 from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.guarded.fences import holding_option
+from kvorum_cli.fences import holding_option
 from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import (
     escape,

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum import Client
 from kvorum_cli.exits import Exit
-from kvorum_cli.guarded.fences import FENCES_VARIABLE
+from kvorum_cli.fences import FENCES_VARIABLE
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
 from tests.kit.shell import KVORUM, Shell
 

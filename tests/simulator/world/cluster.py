@@ -78,7 +78,6 @@ class Cluster:
         self.corrupted_groups: set[GroupId] = set()
         """The groups that have ever had a corrupt row."""
         self.faults: Counter[str] = Counter()
-        """The number of injected faults, by type."""
         self.on_end: Callable[[Node], None] = lambda node: None
         """Called when a process has exited and may be restarted."""
         self.on_members: Callable[[], None] = lambda: None

@@ -114,7 +114,11 @@ def test_server_dependencies_are_in_extra(metadata: Message) -> None:
     required = [Requirement(text) for text in metadata.get_all("Requires-Dist", [])]
     base = {needed.name for needed in required if "extra" not in str(needed.marker)}
     assert base == {"aiohappyeyeballs", "click", "dnspython", "protobuf", "rich"}
-    assert {needed.name for needed in required} - base == {*SERVER_ONLY, "opentelemetry-api"}
+    assert {needed.name for needed in required} - base == {
+        *SERVER_ONLY,
+        "limits",
+        "opentelemetry-api",
+    }
     assert all(needed.specifier for needed in required)
     assert not any("==" in str(needed.specifier) for needed in required), "use ranges, not pins"
 

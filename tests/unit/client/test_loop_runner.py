@@ -1,0 +1,37 @@
+"""Tests of the blocking client's thread and fork detection, without a cluster."""
+
+import subprocess
+import sys
+
+from kvorum._io import process
+from kvorum._io.green import Inbox, thread_id
+from kvorum._io.loop_runner import LoopRunner
+
+FORK_WITHOUT_HOOKS = f"""
+import ctypes, os
+from {process.__name__} import current_process
+parent = current_process()
+if ctypes.PyDLL(None).fork() == 0:
+    os._exit(current_process() == parent)
+assert os.wait()[1] == 0 and current_process() == parent
+"""
+
+
+def test_fork_without_hooks_is_detected():
+    assert subprocess.run([sys.executable, "-c", FORK_WITHOUT_HOOKS], check=False).returncode == 0
+
+
+def test_runner_closes_only_after_the_last_hold():
+    inbox, holds = Inbox(), ["a lock"]
+
+    async def close():
+        inbox.put(("closed", len(holds)))
+
+    runner = LoopRunner(close)
+    runner.start(inbox.put)
+    runner.post(lambda: runner.close_when_idle(lambda: bool(holds)))
+    runner.post(lambda: inbox.put(thread_id()))
+    assert inbox.get(30) not in (None, thread_id())
+    assert inbox.get(0.05) is None
+    holds.clear()
+    assert inbox.get(30) == ("closed", 0)
