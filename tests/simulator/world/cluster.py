@@ -66,8 +66,7 @@ class Cluster:
     """Whether the workload's leases are all short enough to expire during the run."""
 
     def __init__(self, seed: int, options: Options, scheduler: Scheduler, trace: Trace) -> None:
-        self.seed = seed
-        self.options = options
+        self.seed, self.options = seed, options
         self.scheduler = scheduler
         self.trace = trace
         self.checkers = Checkers()
