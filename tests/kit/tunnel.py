@@ -22,8 +22,8 @@ def named_locations(count: int) -> list[Location]:
 
 
 @contextlib.contextmanager
-def hidden(fault: str = "refused") -> Iterator[None]:
-    """Make ``localhost`` unreachable for this process."""
+def hidden(fault: str = "refused", only: NodeProcess | None = None) -> Iterator[None]:
+    """Make ``localhost``, or `only` one node there, unreachable for this process."""
     resolve = socket.getaddrinfo
     # The kernel ignores new connections while the accept queue is full.
     with (
@@ -33,7 +33,7 @@ def hidden(fault: str = "refused") -> Iterator[None]:
     ):
 
         def resolve_outside(host: str, port: int, *rest: Any, **options: Any) -> Any:
-            if host == "localhost":
+            if host == "localhost" and (only is None or only.address == f"{host}:{port}"):
                 if fault == "unresolvable":
                     raise socket.gaierror(socket.EAI_NONAME, "unknown name")
                 host, port = (
@@ -52,6 +52,8 @@ class Balancer:
         self._ports = itertools.cycle(split_address(node.address)[1] for node in nodes)
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
         self.accepted = self.open = 0
+        self.stalls = 0
+        """The number of further connections that get no response, as from a stalled node."""
         self._socket = socket.create_server(split_address(self.address))
         self._stop = threading.Event()
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
@@ -70,6 +72,11 @@ class Balancer:
 
     async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.accepted += 1
+        if self.stalls:
+            self.stalls -= 1
+            with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
+                await reader.read()
+            return
         self.open += 1
         with contextlib.suppress(OSError, asyncio.CancelledError), contextlib.closing(writer):
             from_node, to_node = await asyncio.open_connection("127.0.0.1", next(self._ports))

@@ -79,6 +79,8 @@ class Directory:
         """
         self._jitter = jitter
         self._leaders: dict[int, str] = {}
+        self.named_at: dict[str, float] = {}
+        """By address: when a redirect last named the member as a leader."""
         self._holders: dict[int, tuple[str, ...]] = {}
         self.level = 0
         """The cluster's feature level: a version number that determines which features are enabled.
@@ -147,6 +149,7 @@ class Directory:
         for link in idle:
             link.unwanted = link.state is LinkState.READY
             del self._links[link.address]
+            self.named_at.pop(link.address, None)
         self._may_forget = len(idle) < len(unnamed)
         return idle
 
@@ -173,6 +176,13 @@ class Directory:
         should normally be the leader comes first.
         """
         return self._holders.get(group, ())
+
+    def was_named_leader(self, address: str) -> bool:
+        return address in self.named_at or address in self._leaders.values()
+
+    def replica_sets(self, address: str) -> list[tuple[str, ...]]:
+        """Return `holders_of` for each group that has a replica at `address`."""
+        return [holders for holders in self._holders.values() if address in holders]
 
     def may_hold(self, group: int, address: str) -> bool:
         """Return whether the node at `address` may have a replica of `group`; True if unknown."""
@@ -293,6 +303,8 @@ class Directory:
         leader named in `error`; otherwise try other nodes.
         """
         link.reason = error.message or "does not lead the group"
+        if error.leader in self.members:
+            self.named_at[error.leader] = now
         if error.code == WRONG_GROUP:
             others = [one for one in self.holders_of(route.group) if one != link.address]
             self._holders[route.group] = tuple(others)

@@ -1,7 +1,11 @@
 """Reach the members through an endpoint, such as a tunnel, if their own addresses are unreachable.
 
 A relay costs two TLS handshakes and cannot help with a dead member. It is therefore used only if
-the member accepts no TCP connection, and at most one other member does.
+the member accepts no TCP connection, and one of these conditions holds:
+
+* The client is *outside* the cluster's network: at most one other member accepts connections.
+* The member is *required*: a failover would be over, but no other node can serve its groups.
+* The call is administrative, so it is addressed to this very member.
 """
 
 import asyncio
@@ -24,12 +28,16 @@ HEAD_START_SECONDS = 0.15
 """How long the direct connection, and then the probes of other members, may delay a relay."""
 ATTEMPTS = 3
 """A load balancer may choose a dead node for some connections."""
+HEDGE_SECONDS_MIN = 0.5
+"""The shortest wait before another attempt joins one that may have reached a stalled node."""
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.25, 30.0
 """The bounds of the delay after a failed relay, and between checks for a direct route."""
 RELAYING_RETRY_SECONDS_MAX = 1.0
 """The longest delay after a failed relay for a client that depends on relays."""
 LOST_ROUTE_SECONDS = 10.0
 """How long an address must fail before it no longer counts as reachable. Failovers are shorter."""
+FAILOVER_SECONDS = 1.5
+"""With the default election timeout, followers name a dead leader for less than this time."""
 
 
 class Relays:
@@ -41,17 +49,25 @@ class Relays:
     def __init__(self) -> None:
         self._reachable: dict[str, float | None] = {}
         """The addresses that accepted a connection, and since when each has been failing."""
+        self._dialled_at: dict[str, float] = {}
+        """By address: the first attempt since the last TCP connection or failed relay."""
         self._retries: dict[str, tuple[float, float]] = {}
         """By address: when its relay last failed, and the delay before the next one."""
+        self._opening_since: list[float] = []
+        """When each of the relays that are being opened was started."""
+        self._hedge_seconds: float | None = None
+        """None until a relay has shown how long opening one takes."""
         self._is_relaying = False
 
     def reached(self, address: str) -> None:
         """Record that `address` accepted a TCP connection."""
         self._reachable[address] = None
+        self._dialled_at.pop(address, None)
 
     async def open(self, dial: Dial, address: str, method: str) -> Dialled:
         """Open a stream to `address`. `dial` connects directly. Raise `StreamBroken`."""
-        if method not in RELAYED_METHODS or not self._may_need_relay(address):
+        self._dialled_at.setdefault(address, _now())
+        if method not in RELAYED_METHODS or not self._may_need_relay(address, method):
             return await self._open_direct(dial, address, method)
         direct = asyncio.ensure_future(self._open_direct(dial, address, method))
         failed_at, delay = self._retries.get(address, (0.0, 0.0))
@@ -75,7 +91,21 @@ class Relays:
     def _reachable_members(self) -> int:
         return sum(map(self._is_member, self._reachable))
 
-    def _may_need_relay(self, address: str) -> bool:
+    def _may_need_relay(self, address: str, method: str) -> bool:
+        if self._is_outside(address):
+            return True
+        if address not in self._dialled_at:
+            return False
+        return method not in STREAM_METHODS or self._is_required(address)
+
+    def _is_required(self, address: str) -> bool:
+        directory, now = self.dispatcher.directory, _now()
+        if directory.named_at.get(address, 0.0) - self._dialled_at[address] > FAILOVER_SECONDS:
+            return True
+        lost = {one for one, since in self._dialled_at.items() if now - since > FAILOVER_SECONDS}
+        return directory.is_reachable and any(map(lost.issuperset, directory.replica_sets(address)))
+
+    def _is_outside(self, address: str) -> bool:
         is_unreached = address not in self._reachable and self._is_member(address)
         return is_unreached and self._reachable_members() < 2
 
@@ -101,12 +131,24 @@ class Relays:
             return None
         if not self._is_relaying:
             await asyncio.wait((direct,), timeout=HEAD_START_SECONDS)
-            await self._probe_members(address)
-        if not self._may_need_relay(address):
+            await self._probe_members(address, method)
+        if not self._may_need_relay(address, method):
             return None
+        if method not in STREAM_METHODS and not self._is_outside(address):
+            # The member is probably dead, so the error of `direct` must not be delayed or replaced.
+            with contextlib.suppress(StreamBroken, TimeoutError):
+                async with stepped_timeout(FAILOVER_SECONDS):
+                    return await self._try_endpoints(dial, address, method)
+            return None
+        # A leader search would otherwise add a relay to every follower while the node is busy.
+        is_guess = not self.dispatcher.directory.was_named_leader(address)
+        is_busy = any(_now() - since < FAILOVER_SECONDS for since in self._opening_since)
+        if method == "KV/Session" and is_guess and is_busy:
+            raise StreamBroken("was not tried, because another relay is being opened")
         try:
-            stream = await self._try_endpoints(dial, address, method)
+            stream = await self._open_hedged(dial, address, method)
         except StreamBroken as broken:
+            self._dialled_at.pop(address, None)
             if broken.status in (UNAUTHENTICATED, "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"):
                 raise
             longest = RELAYING_RETRY_SECONDS_MAX if self._is_relaying else RETRY_SECONDS_MAX
@@ -115,29 +157,56 @@ class Relays:
             if self._is_relaying and broken.status:  # the direct connection would only time out
                 raise
             return None
-        self._is_relaying = True
+        self._is_relaying |= self._is_outside(address)
         self._retries.pop(address, None)
         # Without sessions, closing the stream would fail the writes in flight.
         if method == "KV/Watch" or (method == "KV/Session" and self.dispatcher.has_sessions):
             return _Temporary(stream, self._close_when_reachable(dial, address, stream))
         return stream
 
-    async def _probe_members(self, address: str) -> None:
+    async def _probe_members(self, address: str, method: str) -> None:
         """Find out whether only `address` is unreachable, without any TLS handshake."""
 
         async def probe(member: str) -> None:
-            if self._may_need_relay(address) and await accepts_connections(member):
+            if self._may_need_relay(address, method) and await accepts_connections(member):
                 self.reached(member)
 
-        unknown = {address, *self.dispatcher.directory.members} - self._reachable.keys()
+        directory = self.dispatcher.directory
+        unknown = {address, *(directory.members or directory.endpoints()) - self._reachable.keys()}
         with contextlib.suppress(TimeoutError):
             async with stepped_timeout(HEAD_START_SECONDS):
                 await asyncio.gather(*map(probe, unknown))
 
+    async def _open_hedged(self, dial: Dial, address: str, method: str) -> Dialled:
+        """Open a relay. If that is unusually slow, use the fastest of several attempts."""
+        started_at, chosen = _now(), None
+        self._opening_since.append(started_at)
+        attempts: dict[asyncio.Task[Dialled], float] = {}
+        try:
+            while not (done := [attempt for attempt in attempts if attempt.done()]):
+                attempts[asyncio.create_task(self._try_endpoints(dial, address, method))] = _now()
+                seconds = self._hedge_seconds if len(attempts) < ATTEMPTS else None
+                await asyncio.wait(attempts, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+            stream = done[0].result()
+            self._hedge_seconds = HEDGE_SECONDS_MIN + 2 * (_now() - attempts[done[0]])
+            for attempt in attempts:
+                await _discard(attempt, stream)
+            chosen = stream
+            return stream
+        finally:
+            self._opening_since.remove(started_at)
+            if chosen is None:
+                await asyncio.gather(*(_discard(attempt, None) for attempt in attempts))
+
     async def _try_endpoints(self, dial: Dial, address: str, method: str) -> Dialled:
         directory = self.dispatcher.directory
         failure = StreamBroken("no endpoint can relay to it")
-        endpoints = [one for one in directory.endpoints() if one != address]
+        if self._is_outside(address):
+            endpoints = [one for one in directory.endpoints() if one != address]
+        else:
+            endpoints = [
+                one for one in directory.addresses() if one in self._reachable and one != address
+            ]
         # Endpoints that work come first, then those that have failed, then those never reached.
         endpoints.sort(key=lambda one: self._reachable.get(one, _now()) or 0.0)
         for endpoint in [] if 0 < directory.level < RELAY_LEVEL else endpoints * ATTEMPTS:
