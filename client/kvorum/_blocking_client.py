@@ -93,9 +93,10 @@ class Client(Blocking[AsyncClient]):
 
     def _wrap(self, client: AsyncClient) -> None:
         client._recipes = RecipeClient(client._caller)  # threads must not race to create it
+        # A fork during an import in the loop's thread would leave the module locked in the child.
+        importlib.import_module("encodings.idna")
         if client._caller.dispatcher.directory.names:
-            # A fork during this slow import in the loop's thread would leave the module locked.
-            importlib.import_module("kvorum_proto.net.lookup")
+            importlib.import_module("kvorum_proto.net.lookup").import_dependencies()
         Blocking.__init__(
             self, client, LoopThread(client.close, client._recipes.leases.is_renewing)
         )

@@ -8,6 +8,8 @@ import asyncio
 import socket
 from typing import cast
 
+import dns.asyncbackend
+import dns.rdata
 import dns.rdtypes.IN.SRV
 from dns.asyncresolver import Resolver
 from dns.exception import DNSException, Timeout
@@ -30,6 +32,13 @@ UNLIMITED = float("inf")
 
 Hosts = tuple[tuple[str, ...], float]
 """The result of a DNS lookup of one host: its addresses, and one TTL in seconds for all of them."""
+
+
+def import_dependencies() -> None:
+    """Import the modules that dnspython would import during a lookup."""
+    dns.asyncbackend.get_backend("asyncio")
+    for kind in (A, AAAA, RdataType.CNAME, RdataType.NS, RdataType.SOA):
+        dns.rdata.get_rdata_class(IN, kind)  # type: ignore[no-untyped-call]
 
 
 async def look_up(name: DnsName) -> Answer:

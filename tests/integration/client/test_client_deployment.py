@@ -132,6 +132,19 @@ def test_fork_during_calls_of_other_threads_loses_no_write(cluster: Cluster) -> 
     check(code, cluster.endpoints)
 
 
+def test_first_call_imports_no_module_that_a_fork_could_leave_locked(cluster: Cluster) -> None:
+    code = """
+    kv, before = client(), set(sys.modules)
+    kv.put("k", "")
+    assert set(sys.modules) == before, set(sys.modules) - before
+    """
+    port = cluster.endpoints.rpartition(":")[2]
+    check(code, f"localhost:{port}")
+    with DnsServer() as names:
+        names.rows["nodes.kvorum.test", "A"] = ["127.0.0.1"]
+        check(code, f"dns://{names.address}/nodes.kvorum.test:{port}")
+
+
 def test_child_cannot_use_or_release_holds_of_parent(cluster: Cluster) -> None:
     code = """
     def child():
