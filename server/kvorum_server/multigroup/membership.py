@@ -120,6 +120,7 @@ class MembershipManager:
         self._seen_catalog = 0
         self._seen: dict[GroupId, Configuration] = {}
         """Each replica's applied configuration at the last membership check."""
+        self._is_releasing = False
         self._settled: set[GroupId] = set()
         """Groups that needed no action at the last check. They are checked less often."""
         self._up_to_date: dict[GroupId, tuple[Configuration, int]] = {}
@@ -149,9 +150,13 @@ class MembershipManager:
             if self.token_renewals:
                 renewals, self.token_renewals = RenewTokens(renewals=self.token_renewals), []
                 self.call(Submission(renew_tokens=renewals), outbox)
+        if checks_all_groups or self._is_releasing:
             catalog = self._directory.catalog
-            if catalog is not None and catalog.level >= USER_LIMITS_LEVEL:
-                release_removed_users(catalog.accounts, self._replicas.by_group.values())
+            self._is_releasing = (
+                catalog is not None
+                and catalog.level >= USER_LIMITS_LEVEL
+                and release_removed_users(catalog.accounts, self._replicas.by_group.values())
+            )
         replicas = [
             replica
             for group, replica in self._replicas.by_group.items()

@@ -12,10 +12,11 @@ removed users. The same limit applies separately to the commands that revoke the
 """
 
 
-def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> None:
+def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> bool:
     """Queue commands that close the sessions and revoke the leases of removed users.
 
-    Each call queues a limited number of commands in each partition that this node leads.
+    Each call queues a limited number of commands in each partition that this node leads. Return
+    whether more may remain.
     """
     machines = [
         (replica, replica.machine)
@@ -24,12 +25,16 @@ def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -
     ]
     owners = {user for _, machine in machines for user in machine.owners()}
     if not owners:
-        return
+        return False
     # Numbers are never reused. A higher number belongs to a user not yet in this catalog copy.
     removed = {user for user in owners if user <= accounts.state.last_number}
     removed.difference_update(user.number for user in accounts.users.values())
     kept = set(accounts.state.kept_owners)
+    has_more = False
     for replica, machine in machines:
-        for command in machine.release_commands(removed, kept, COMMANDS_MAX):
+        commands = machine.release_commands(removed, kept, COMMANDS_MAX)
+        has_more |= len(commands) >= COMMANDS_MAX
+        for command in commands:
             name = b"release " + command.SerializeToString()
             replica.requests.queue_follow_up(name, command, COMMANDS_MAX, is_urgent=False)
+    return has_more

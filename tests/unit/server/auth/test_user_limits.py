@@ -177,6 +177,20 @@ def test_removing_a_user_ends_only_its_sessions_and_leases() -> None:
     assert [item.key for item in found.range.items] == [b"a/dan", b"a/permanent"]
 
 
+def test_many_keys_of_a_removed_user_are_deleted_without_pauses() -> None:
+    node = node_with()
+    machine = node.machine
+    for batch in range(6):
+        keys = [b"a/%d/%d" % (batch, number) for number in range(COMMANDS_MAX)]
+        puts = encoded(*(wire.Submission(put=put_with_ttl(key)) for key in keys))
+        machine.turn(Proposed(CLIENT, GROUP, machine.request(len(keys)), puts, identity=BOB))
+        machine.tick(1)
+    assert counts(node) == (0, 6 * COMMANDS_MAX)
+    node.change(remove_user=wire.RemoveUser(name="bob"))
+    machine.tick(3 * REPORT_TICKS)
+    assert counts(node) == (0, 0)
+
+
 def test_user_removed_with_keep_leases_loses_only_its_sessions() -> None:
     node = node_with()
     open_session(node, BOB)
