@@ -49,6 +49,12 @@ CLUSTER_SETTINGS = tuple(MAXIMA)
 
 LIMITS_ROW = b"limits"
 RAISE_REMEDY = "raise the limit with 'kvorum cluster limits'"
+_OTHER_REMEDIES = {
+    "connections": "raise LimitNOFILE or 'ulimit -n', and restart each node",
+    "partitions": "only 'kvorum backup restore --partitions' can change it",
+    "replicas": "change it with 'kvorum cluster replicas'",
+    "write_quorum": "only 'kvorum backup restore --write-quorum' can change it",
+}
 
 
 def limits_of(config: Config) -> dict[str, int]:
@@ -75,6 +81,8 @@ def raise_problem(config: Config, limits: Mapping[str, int]) -> str | None:
     """Return why `limits` are unsafe, or None. Only the cluster limits in `config` matter."""
     for name, value in sorted(limits.items()):
         if name not in MAXIMA:
+            if name in _OTHER_REMEDIES:
+                return f"{name} is not a cluster limit; {_OTHER_REMEDIES[name]}"
             if name in Config.__dataclass_fields__:
                 return f"{name} is not a cluster limit; set it in the options of each node"
             return f"{shorten(name)!r} is not a cluster limit; 'kvorum cluster limits' lists them"

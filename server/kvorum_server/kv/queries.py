@@ -240,9 +240,13 @@ class Queries:
         _describe(answer.lease, query.lease, lease, log_time)
         if query.limit:
             limit = min(query.limit, self._config.scan_page_keys_max)
-            keys = self._leases.keys(query.lease, limit + 1, query.key)
-            answer.keys.extend(keys[:limit])
-            answer.next_key = b"".join(keys[limit:])
+            bytes_left = self._config.scan_page_bytes_max
+            for count, key in enumerate(self._leases.iter_keys(query.lease, query.key)):
+                bytes_left -= len(key)
+                if count == limit or (count and bytes_left < 0):
+                    answer.next_key = key
+                    break
+                answer.keys.append(key)
         return result
 
     def _page_of_leases(self, query: LeasesQuery, log_time: int) -> Result:

@@ -80,6 +80,23 @@ def test_ranges_and_sessions_use_the_raised_limits(adopt):
     assert harness.do(wire.Submission(session_open={})).session_open.window == 2
 
 
+def test_page_of_lease_keys_is_limited_in_bytes(adopt):
+    harness = partition(scan_page_keys_max=1, scan_page_bytes_max=2500)
+    keys = [bytes([letter]) * 1000 for letter in b"abc"]
+    harness.apply(grant(1), *(wire.Submission(put={"key": key, "lease": 1}) for key in keys))
+    adopt(harness, scan_page_keys_max=50_000)
+    page = harness.machine.read(wire.Query(lease={"lease": 1, "limit": 50_000})).lease
+    assert (page.keys, page.next_key) == (keys[:2], keys[2])
+
+
+@pytest.mark.parametrize(
+    ("name", "remedy"),
+    [("partitions", "restore"), ("replicas", "cluster replicas"), ("connections", "ulimit")],
+)
+def test_setting_that_no_node_option_changes_names_its_remedy(name, remedy):
+    assert remedy in raise_problem(Config(), {name: 5})
+
+
 def test_longer_retention_does_not_report_a_forgotten_commit_as_aborted(adopt):
     harness = partition(transaction_outcome_retention_ms=1000)
     old, recent = ({"number": bytes(16), "primary": 1, "not_after": at} for at in (100, 1500))
