@@ -2,12 +2,14 @@
 
 RocksDB fails permanently if a compaction runs out of space, and a compaction writes its output
 before it deletes its input. The files are therefore compacted one key range at a time, in steps
-that fit in the free space.
+that fit in the free space. RocksDB starts each step with a flush, so held rows must fit too.
 """
 
+import contextlib
 import os
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
@@ -19,6 +21,9 @@ RANGE_BYTES_MAX = 256 * MIB
 rewrites. RocksDB can run its automatic compactions after each step.
 """
 
+START_SECONDS = 0.1
+"""The time in which a step is assumed to switch the memtable. RocksDB does not report that."""
+
 TOMBSTONE_BYTES = 64
 """The assumed size of a tombstone in a file, after prefix compression."""
 
@@ -29,6 +34,9 @@ class ManualCompaction:
     def __init__(self, database: Rdict) -> None:
         self._database = database
         self._running = threading.Lock()
+        self._starting = threading.Lock()
+        self._step_ended = threading.Event()
+        self._flushes_until = 0.0
         self._is_cancelled = False
         self.reserved_bytes = 0
         """The disk space, in bytes, that is reserved for compacting the current key range. It is
@@ -61,33 +69,59 @@ class ManualCompaction:
         with self._running:
             return was_running
 
+    @contextlib.contextmanager
+    def between_flushes(self) -> Iterator[None]:
+        """Keep the rows that the block writes out of the flush of a step that is starting."""
+        with self._starting:
+            self._step_ended.wait(max(0.0, self._flushes_until - time.monotonic()))
+            yield
+
     def _compact_ranges(self, free_bytes: Callable[[], int], space: SpaceGuard) -> bool:
+        start, split, errors = b"", set(), self._errors()
+        # The binding does not return the status of a compaction.
+        while not self._is_cancelled and self._errors() == errors:
+            held, free, wide = space.held_bytes(), free_bytes(), None
+            if held and not space.can_flush(free):
+                return False
+            if (usable := free - held - space.compaction_bytes()) > 0:
+                self.reserved_bytes = min(RANGE_BYTES_MAX, usable // 4)
+                first, last = start, self._last_key(start, self.reserved_bytes)
+            elif (wide := space.file_to_split(free - held)) and wide not in split:
+                # A tombstone for an unused key makes RocksDB rewrite the file on its own level,
+                # in parts that respect the current limit on compactions.
+                first = last = wide.first + bytes(16) + os.urandom(16)
+                self._database.delete(first)
+            elif self._rows_fit((free - space.flush_bytes() - FLUSH_SLACK_BYTES) // 2):
+                # The estimate counts input files, but deleted rows are not written again.
+                first, last = b"", None
+            else:
+                return False
+            if not self._step(first, last, space, held):
+                continue
+            if last is None:
+                return not self._is_cancelled and self._errors() == errors
+            if wide:
+                split.add(wide)
+            else:
+                start = last + b"\x00"
+        return False
+
+    def _step(self, first: bytes, last: bytes | None, space: SpaceGuard, held_bytes: int) -> bool:
+        """Compact a range. Return False instead if the held rows have outgrown `held_bytes`."""
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
-        start, split = b"", set()
-        while not self._is_cancelled:
-            if (usable := free_bytes() - space.compaction_bytes()) > 0:
-                self.reserved_bytes = min(RANGE_BYTES_MAX, usable // 4)
-                last = self._last_key(start, self.reserved_bytes)
-            elif (wide := space.file_to_split(free_bytes())) and wide not in split:
-                # A tombstone for an unused key makes RocksDB rewrite the file on its own level,
-                # in parts that respect the current limit on compactions.
-                split.add(wide)
-                key = wide.first + bytes(16) + os.urandom(16)
-                self._database.delete(key)
-                self._database.compact_range(key, key, options)
-                continue
-            elif self._rows_fit((free_bytes() - space.flush_bytes() - FLUSH_SLACK_BYTES) // 2):
-                # The estimate counts input files, but deleted rows are not written again.
-                start, last = b"", None
-            else:
+        with self._starting:
+            if space.held_bytes() > held_bytes + FLUSH_SLACK_BYTES // 2:
                 return False
-            self._database.compact_range(start, last, options)
-            if last is None:
-                return not self._is_cancelled
-            start = last + b"\x00"
-        return False
+            self._step_ended.clear()
+            self._flushes_until = time.monotonic() + START_SECONDS
+        self._database.compact_range(first, last, options)
+        self._step_ended.set()
+        return True
+
+    def _errors(self) -> int:
+        return self._database.property_int_value("rocksdb.background-errors") or 0
 
     def _rows_fit(self, size_bytes: int) -> bool:
         """Return whether all live rows and tombstones are known to fit in `size_bytes`."""

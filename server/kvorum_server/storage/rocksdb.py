@@ -210,7 +210,8 @@ class RocksEngine:
             if self._unchecked_bytes < 0:
                 self._adjust(self._free_bytes(), 2 * size)
             if self._space.is_holding and size > FLUSH_SLACK_BYTES:
-                with self._flushing:  # a flush that has checked its size must not get these rows
+                # A flush that has checked its size must not get these rows.
+                with self._flushing, self._manual_compaction.between_flushes():
                     self._write(batch, rows)
                 return
         self._write(batch, rows)

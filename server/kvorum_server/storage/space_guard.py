@@ -126,6 +126,10 @@ class SpaceGuard:
         counted = self._earlier_bytes + self._key_bytes + self._value_bytes
         return min(size, counted) if self.is_holding else size
 
+    def held_bytes(self) -> int:
+        """Return ``flush_bytes`` while holding, else 0, because ``adjust`` has left that space."""
+        return self.flush_bytes() if self.is_holding else 0
+
     def compaction_bytes(self, *, is_split: bool = False) -> int:
         """Return the free space that the largest possible compaction still needs."""
         base_level = self._number("base-level")

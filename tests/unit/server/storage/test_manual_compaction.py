@@ -127,13 +127,50 @@ def test_compaction_of_mostly_deleted_rows_needs_less_than_its_input(engine: Roc
     assert engine.data_size().file_bytes < 2 * len(VALUE)
 
 
-def test_file_that_overlaps_more_than_the_free_space_is_split(tmp_path: Path) -> None:
+@contextlib.contextmanager
+def engine_on_small_disk(directory: Path) -> Iterator[tuple[RocksEngine, Disk]]:
     need_mounts()
-    disk = Disk(tmp_path / "disk", f"{NAME_PREFIX}-{os.getpid()}", 100 * MIB)
+    disk = Disk(directory / "disk", f"{NAME_PREFIX}-{os.getpid()}", 100 * MIB)
     disk.mount()
     with contextlib.ExitStack() as cleanup:
         cleanup.callback(disk.unmount)
-        engine = cleanup.enter_context(contextlib.closing(RocksEngine(disk.directory, Config())))
+        yield cleanup.enter_context(contextlib.closing(RocksEngine(disk.directory, Config()))), disk
+
+
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_held_rows_that_fit_only_once_are_not_flushed(tmp_path: Path, is_concurrent: bool) -> None:
+    with engine_on_small_disk(tmp_path) as (engine, disk):
+        engine.guard_writes(lambda: disk.free_bytes)
+        engine.write(KEPT)
+        engine.flush()
+        disk.fill(14 * MIB)
+        batches = [{key: os.urandom(32 * KIB) for key in KEYS}]
+
+        def free_bytes() -> int:
+            if batches:
+                engine.write(batches.pop())
+            return disk.free_bytes
+
+        if not is_concurrent:
+            free_bytes()
+        assert not engine.compact(free_bytes)
+        assert disk.free_bytes > 12 * MIB
+        engine.write(dict.fromkeys(KEYS))
+        assert engine.compact(free_bytes)
+        assert engine.data_size().file_bytes < len(VALUE)
+
+
+def test_compaction_that_runs_out_of_space_reports_failure(tmp_path: Path) -> None:
+    with engine_on_small_disk(tmp_path) as (engine, disk):
+        engine.write({key: os.urandom(32 * KIB) for key in KEYS})
+        engine.flush()
+        disk.fill(2 * MIB)
+        assert not engine.compact(lambda: PLENTY_BYTES)
+        disk.free()
+
+
+def test_file_that_overlaps_more_than_the_free_space_is_split(tmp_path: Path) -> None:
+    with engine_on_small_disk(tmp_path) as (engine, disk):
         rows = {key: os.urandom(96 * KIB) for key in KEYS}
         engine.write(rows)
         engine.flush()
