@@ -370,6 +370,8 @@ class RocksEngine:
                 batch.put(FORMAT_KEY, FORMAT.to_bytes(4, "big"))
                 self._write(batch, {})
                 self._flush(wait=False)
+        if self._space.resume_flushes(usable):
+            self._flush(wait=False)
         return usable
 
     def _set_options(self, changes: Mapping[str, str]) -> None:

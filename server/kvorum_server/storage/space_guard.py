@@ -24,6 +24,9 @@ ROW_OVERHEAD_BYTES = 16
 HELD_BYTES_MAX = 64 << 30
 """The largest memtable that RocksDB supports."""
 
+RESUME_MARGIN_BYTES = 64 * MIB
+"""The space to flush and compact the most values that one delete copies."""
+
 MEMTABLE_BLOOM_RATIO = 0.05
 OPEN_FILES_MIN = 256
 """RocksDB may keep at least this many files open, whatever the limit of the process."""
@@ -46,6 +49,7 @@ class SpaceGuard:
         self._held: dict[bytes, int] = {}
         """The value size of each held row. A flush writes only the newest version of a row."""
         self._key_bytes = self._value_bytes = self._earlier_bytes = 0
+        self._is_memtable_limited = True
         self.is_holding = False
         self.is_paused = True
         """Whether automatic compactions are disabled."""
@@ -84,14 +88,30 @@ class SpaceGuard:
         )
 
     def hold(self, is_holding: bool) -> None:
-        """Disable automatic flushes from the next memtable on, or enable them."""
+        """Start or end holding. A start disables RocksDB's flushes from the next memtable on."""
         self._held, self._key_bytes, self._value_bytes = {}, 0, 0
         self._earlier_bytes = self._number("cur-size-all-mem-tables")
         self.is_holding = is_holding
+        if is_holding:
+            self._limit_memtable(False)
+
+    def resume_flushes(self, usable_bytes: int) -> bool:
+        """Enable RocksDB's flushes if that is safe. Return whether the caller must flush."""
+        if self.is_holding or self._is_memtable_limited:
+            return False
+        # A compaction that ends restores the memtable limit from its start, which would flush held
+        # rows. The limit therefore stays off while the next write could start holding again.
+        if usable_bytes >= self._config.disk_reserve_bytes + RESUME_MARGIN_BYTES:
+            self._limit_memtable(True)
+            return False
+        return self._number("cur-size-active-mem-table") >= self._config.memtable_bytes
+
+    def _limit_memtable(self, is_limited: bool) -> None:
+        self._is_memtable_limited = is_limited
         # A memtable allocates its Bloom filter in proportion to its size limit.
         self._change(
-            write_buffer_size=HELD_BYTES_MAX if is_holding else self._config.memtable_bytes,
-            memtable_prefix_bloom_size_ratio=0 if is_holding else MEMTABLE_BLOOM_RATIO,
+            write_buffer_size=self._config.memtable_bytes if is_limited else HELD_BYTES_MAX,
+            memtable_prefix_bloom_size_ratio=MEMTABLE_BLOOM_RATIO if is_limited else 0,
         )
 
     def count_held(self, rows: Mapping[bytes, bytes | None]) -> None:

@@ -160,6 +160,22 @@ def test_held_rows_that_fit_only_once_are_not_flushed(tmp_path: Path, is_concurr
         assert engine.data_size().file_bytes < len(VALUE)
 
 
+def test_memtable_limit_stays_off_near_the_reserve_but_rows_are_flushed(tmp_path: Path) -> None:
+    config, free = Config(disk_reserve_bytes=8 * MIB, memtable_bytes=MIB), 4 * MIB
+
+    def is_limited() -> bool:
+        return f" write_buffer_size={MIB}\n" in max(tmp_path.glob("OPTIONS-*")).read_text()
+
+    with contextlib.closing(RocksEngine(tmp_path, config)) as engine:
+        engine.guard_writes(lambda: free)
+        engine.write({key: os.urandom(8 * KIB) for key in KEYS})
+        engine.usable_bytes(free := 30 * MIB)
+        assert not is_limited(), "a compaction that starts now would restore the limit later"
+        wait_until(lambda: engine.data_size().file_bytes > 2 * MIB, "the rows are flushed")
+        engine.usable_bytes(PLENTY_BYTES)
+        assert is_limited()
+
+
 def test_compaction_that_runs_out_of_space_reports_failure(tmp_path: Path) -> None:
     with engine_on_small_disk(tmp_path) as (engine, disk):
         engine.write({key: os.urandom(32 * KIB) for key in KEYS})
