@@ -150,7 +150,10 @@ class MembershipManager:
             if self.token_renewals:
                 renewals, self.token_renewals = RenewTokens(renewals=self.token_renewals), []
                 self.call(Submission(renew_tokens=renewals), outbox)
-        if checks_all_groups or self._is_releasing:
+        if checks_all_groups or (
+            self._is_releasing
+            and not any(one.has_backlog for one in self._replicas.by_group.values())
+        ):
             catalog = self._directory.catalog
             self._is_releasing = (
                 catalog is not None
