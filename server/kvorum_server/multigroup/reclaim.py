@@ -26,6 +26,9 @@ STRANDED_MS = 3000
 CATCH_UP_MS = 30_000
 """How long a request waits for the replicas to apply a compaction, or to discard their state."""
 
+RETRY_PAUSES_MS = (500, 1500)
+"""The pauses before a request retries a run that lacked space."""
+
 CHECK_MS = 900
 """The minimum interval between the checks that start a run automatically."""
 
@@ -134,10 +137,17 @@ class Reclaims:
     def _serve(self, request: ReclaimRequested) -> Steps:
         if error := (yield from self._catch_up(request)):
             return error
-        if request.rewrites:
-            return (yield from self._await_run())
-        yield from self._delete_history()
-        return ""
+        if not request.rewrites:
+            yield from self._delete_history()
+            return ""
+        # A running compaction, a snapshot or the copies of deleted values need space only briefly.
+        for pause_ms in RETRY_PAUSES_MS:
+            if not (yield from self._await_run()):
+                return ""
+            retry_at = self._now + pause_ms
+            while self._now < retry_at:
+                yield
+        return (yield from self._await_run())
 
     def _await_run(self) -> Steps:
         # A run that has already started may have missed the request's compaction. All requests that

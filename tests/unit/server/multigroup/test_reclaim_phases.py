@@ -74,9 +74,19 @@ def test_requests_during_a_run_share_the_next_run() -> None:
 def test_checkpoint_that_does_not_fit_fails_the_request() -> None:
     machine = alone()
     machine.turn(ReclaimRequested(1, {}))
-    for _ in range(20):
+    for _ in range(40):
+        machine.now += 500
         machine.turn(Ticked(0, flush_is_blocked=bool(machine.flushes)))
     assert (machine.reclaimed, machine.must_rewrite) == ({1: NO_SPACE}, False)
+
+
+def test_brief_shortage_does_not_fail_the_request() -> None:
+    machine = alone()
+    machine.turn(ReclaimRequested(1, {}))
+    for _ in range(20):
+        machine.turn(Ticked(0, flush_is_blocked=bool(machine.flushes)))
+    machine.tick(2000 // CONFIG.tick_ms)
+    assert machine.reclaimed == {1: ""}
 
 
 def test_follower_that_fills_up_during_the_request_is_discarded() -> None:
