@@ -130,7 +130,7 @@ class TypedTransaction(Generic[T]):
         Example::
 
             async with kv.typed(JSON).transaction() as t:
-                t.enqueue(kv.queue("letters"), {"to": "ada"})
+                t.enqueue(kv.queue("greetings"), {"to": "ada"})
         """
         self._transaction.enqueue(queue, self._codec.encode(value))
 
