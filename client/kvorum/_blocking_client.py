@@ -5,6 +5,7 @@ coroutine of the same name to that loop and waits for the result. The wrappers i
 preserve the signatures for editors and type checkers.
 """
 
+import encodings.idna  # noqa: F401 - see `Client._wrap`
 import importlib
 import os
 from collections.abc import Sequence
@@ -94,7 +95,6 @@ class Client(Blocking[AsyncClient]):
     def _wrap(self, client: AsyncClient) -> None:
         client._recipes = RecipeClient(client._caller)  # threads must not race to create it
         # A fork during an import in the loop's thread would leave the module locked in the child.
-        importlib.import_module("encodings.idna")
         if client._caller.dispatcher.directory.names:
             importlib.import_module("kvorum_proto.net.lookup").import_dependencies()
         Blocking.__init__(
