@@ -13,7 +13,7 @@ from typing import assert_never
 from kvorum_server.config import Config
 from kvorum_server.consensus.candidate import Candidate
 from kvorum_server.consensus.elections import Elections, Voter
-from kvorum_server.consensus.follower import Follower
+from kvorum_server.consensus.follower import STEP_DOWN_TICKS_MAX, Follower
 from kvorum_server.consensus.freshness import Freshness
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.consensus.log import Log
@@ -208,7 +208,14 @@ class ConsensusCore:
         A faster voter then campaigns first. The required votes have time to become durable, each
         behind a sync that is already running.
         """
-        return max(4 * self.slow_ticks, 3 * self.quorum_ticks if self.leader is None else 0)
+        delay = max(4 * self.slow_ticks, 3 * self.quorum_ticks if self.leader is None else 0)
+        if not self.slow_ticks:
+            return delay
+        # Candidates that start within one sync split the vote, so the random part must grow too.
+        shortest, longest = self.config.election_ticks_min, self.config.election_ticks_max
+        if self.timeout < shortest:  # the leader has stepped down
+            shortest, longest = 1, STEP_DOWN_TICKS_MAX + 1
+        return delay + 5 * self.slow_ticks * (self.timeout - shortest) // (longest - shortest)
 
     def advance_to(self, ticks: int) -> None:
         """Set this replica's count of elapsed timer ticks to `ticks`, without running any timers.
