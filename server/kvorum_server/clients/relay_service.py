@@ -225,7 +225,9 @@ async def _copy(source: Transport, destination: Transport) -> None:
 async def _read_request(context: ServicerContext, kind: type[M]) -> M:
     frame = await context.read()
     reason = f"the request is not a valid {kind.__name__} message"
-    if isinstance(frame, bytes) and len(frame) <= REQUEST_BYTES_MAX:
+    if isinstance(frame, bytes) and len(frame) > REQUEST_BYTES_MAX:
+        reason = f"the request has {len(frame)} bytes; the limit is {REQUEST_BYTES_MAX}"
+    elif isinstance(frame, bytes):
         with contextlib.suppress(DecodeError):
             request = kind.FromString(frame)
             if request.method in RELAYED_METHODS:
