@@ -53,12 +53,13 @@ def test_guide_examples_pass_with_xdist(tmp_path: Path) -> None:
 
 ISOLATION = """
 import os, pytest
-seen = []
+seen, locks = [], []
 
 async def use(kv):
     assert await kv.count() == 0
     await kv.put("key", "value")
-    await kv.lock("never released").acquire()
+    locks.append(kv.lock("never released"))
+    await locks[-1].acquire()
     await kv.watch("never closed").__aenter__()
     seen.append(await kv.endpoints())
 

@@ -215,6 +215,9 @@ async def test_store_watch_from_before_auth_gets_no_later_changes(cluster: Guard
     ):
         await root.disable_auth()
         async with unprivileged.watch("team/a") as framed:
+            # Only an established watch ends in the tick that checks the open watches again.
+            await root.put("team/a", "public")
+            await next_value(framed)
             watch = await store_watch(channel)
             await root.enable_auth()
             with pytest.raises(PermissionDenied):
