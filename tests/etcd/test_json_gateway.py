@@ -23,6 +23,7 @@ VALID_JSON = [
     ("kv/range", ""),
     ("kv/put", '{"key":"YQ==","value":"/+8=","unknown":[1]}'),
     ("kv/put", '{"key":"YQ==","value":null,"prevKv":true}'),
+    ("watch", '{"create_request":{"key":"YQ==","start_revision":3,"prev_kv":true}}'),
     ("kv/put", '{"key":"Yg==","lease":5}'),
     ("lease/grant", '{"ID":"255","TTL":600}'),
     ("lease/grant", '{"ID":255,"TTL":600}'),
@@ -45,7 +46,8 @@ VALID_JSON = [
         '{"request_put":{"key":"Yg=="}},{"request_range":{"key":"YQ=="}}]}',
     ),
     ("kv/deleterange", '{"key":"YQ==","prev_kv":true}'),
-    ("watch", '{"create_request":{"key":"YQ==","start_revision":2,"prev_kv":true}}'),
+    # Each watch has one event, because a busy node may split several between responses.
+    ("watch", '{"create_request":{"key":"YQ==","start_revision":4,"prev_kv":true}}'),
     ("lease/keepalive", '{"ID":255}\n{"ID":7}'),
     ("lease/keepalive", ""),
     ("kv/lease/leases", "{}"),
