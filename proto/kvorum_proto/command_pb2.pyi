@@ -962,7 +962,7 @@ class AuthState(_message.Message):
     def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Query(_message.Message):
-    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
+    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "changes", "backup_header", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
     class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         LINEARIZABLE: _ClassVar[Query.Consistency]
@@ -983,6 +983,8 @@ class Query(_message.Message):
     USERS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     TIME_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_HEADER_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STALENESS_MS_MAX_FIELD_NUMBER: _ClassVar[int]
     ASKED_AT_FIELD_NUMBER: _ClassVar[int]
@@ -1000,12 +1002,14 @@ class Query(_message.Message):
     users: UsersQuery
     history: HistoryQuery
     time: TimeQuery
+    changes: ChangesQuery
+    backup_header: BackupHeaderQuery
     consistency: Query.Consistency
     staleness_ms_max: int
     asked_at: int
     any_replica: bool
     origin: str
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: bool = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ("key", "revision")
@@ -1121,8 +1125,53 @@ class UsersQuery(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class BackupHeaderQuery(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ChangesQuery(_message.Message):
+    __slots__ = ("after_revision", "until_revision", "cursor", "await_prepared")
+    AFTER_REVISION_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_REVISION_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    AWAIT_PREPARED_FIELD_NUMBER: _ClassVar[int]
+    after_revision: int
+    until_revision: int
+    cursor: bytes
+    await_prepared: bool
+    def __init__(self, after_revision: _Optional[int] = ..., until_revision: _Optional[int] = ..., cursor: _Optional[bytes] = ..., await_prepared: bool = ...) -> None: ...
+
+class ChangesResult(_message.Message):
+    __slots__ = ("page", "cursor", "revision", "log_time", "now_us")
+    PAGE_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    NOW_US_FIELD_NUMBER: _ClassVar[int]
+    page: ChangePage
+    cursor: bytes
+    revision: int
+    log_time: int
+    now_us: int
+    def __init__(self, page: _Optional[_Union[ChangePage, _Mapping]] = ..., cursor: _Optional[bytes] = ..., revision: _Optional[int] = ..., log_time: _Optional[int] = ..., now_us: _Optional[int] = ...) -> None: ...
+
+class ChangePage(_message.Message):
+    __slots__ = ("changes", "leases")
+    class LeasesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: bytes
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
+    changes: _containers.RepeatedCompositeFieldContainer[HistoryEvent]
+    leases: _containers.ScalarMap[int, bytes]
+    def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., leases: _Optional[_Mapping[int, bytes]] = ...) -> None: ...
+
 class Result(_message.Message):
-    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time")
+    __slots__ = ("error", "put", "delete", "delete_range", "txn", "increment", "compact", "session_open", "session_close", "get", "range", "members", "done", "lease_grant", "lease_revoke", "lease_keep_alive", "lease", "leases", "decide", "recover", "transactions", "users", "history", "time", "changes", "backup_header")
     ERROR_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
@@ -1147,6 +1196,8 @@ class Result(_message.Message):
     USERS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     TIME_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    BACKUP_HEADER_FIELD_NUMBER: _ClassVar[int]
     error: Error
     put: PutResult
     delete: DeleteResult
@@ -1171,7 +1222,9 @@ class Result(_message.Message):
     users: UsersResult
     history: HistoryResult
     time: TimeResult
-    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ...) -> None: ...
+    changes: ChangesResult
+    backup_header: bytes
+    def __init__(self, error: _Optional[_Union[Error, _Mapping]] = ..., put: _Optional[_Union[PutResult, _Mapping]] = ..., delete: _Optional[_Union[DeleteResult, _Mapping]] = ..., delete_range: _Optional[_Union[DeleteRangeResult, _Mapping]] = ..., txn: _Optional[_Union[TxnResult, _Mapping]] = ..., increment: _Optional[_Union[IncrementResult, _Mapping]] = ..., compact: _Optional[_Union[CompactResult, _Mapping]] = ..., session_open: _Optional[_Union[SessionOpenResult, _Mapping]] = ..., session_close: _Optional[_Union[SessionCloseResult, _Mapping]] = ..., get: _Optional[_Union[GetResult, _Mapping]] = ..., range: _Optional[_Union[RangeResult, _Mapping]] = ..., members: _Optional[_Union[MembersResult, _Mapping]] = ..., done: _Optional[_Union[DoneResult, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrantResult, _Mapping]] = ..., lease_revoke: _Optional[_Union[LeaseRevokeResult, _Mapping]] = ..., lease_keep_alive: _Optional[_Union[LeaseKeepAliveResult, _Mapping]] = ..., lease: _Optional[_Union[LeaseResult, _Mapping]] = ..., leases: _Optional[_Union[LeasesResult, _Mapping]] = ..., decide: _Optional[_Union[DecideResult, _Mapping]] = ..., recover: _Optional[_Union[RecoverResult, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsResult, _Mapping]] = ..., users: _Optional[_Union[UsersResult, _Mapping]] = ..., history: _Optional[_Union[HistoryResult, _Mapping]] = ..., time: _Optional[_Union[TimeResult, _Mapping]] = ..., changes: _Optional[_Union[ChangesResult, _Mapping]] = ..., backup_header: _Optional[bytes] = ...) -> None: ...
 
 class PutResult(_message.Message):
     __slots__ = ("revision", "previous", "key")

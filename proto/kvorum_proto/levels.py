@@ -80,6 +80,8 @@ TXN_QUERY_LEVEL: Final = 6
 
 # Release 0.5
 
+ARCHIVE_LEVEL: Final = 7
+"""Nodes serve the queries of a continuous backup, and record its progress."""
 BOUNDS_MESSAGE_LEVEL: Final = 7
 """A stored OUT_OF_BOUNDS rejection names the key, its value and the bound."""
 BREAK_AUDIT_LEVEL: Final = 7

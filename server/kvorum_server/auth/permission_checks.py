@@ -141,6 +141,8 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
             return None
         case "leases" if query.leases.owner:
             return authorize_capability(permissions, "users")
+        case "changes" | "backup_header":
+            return authorize_capability(permissions, "backup")
         case "leases" | "members":
             return authorize_capability(permissions, "status")
         case "transactions":

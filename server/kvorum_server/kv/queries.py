@@ -11,6 +11,7 @@ are handled earlier, in ``replica/reads.py``.
 from itertools import islice
 
 from kvorum_proto.command_pb2 import (
+    ChangesQuery,
     ErrorCode,
     Get,
     LeaseInfo,
@@ -23,6 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
+from kvorum_server.kv.change_pages import fill_changes
 from kvorum_server.kv.commands.locks import NOW, locked
 from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection, check_token
@@ -110,6 +112,8 @@ class Queries:
                 return self._timeline.history(query.history)
             case "time":
                 return self._timeline.revision_at(query.time)
+            case "changes":
+                return self._changes(query.changes, log_time)
             case "transactions":
                 result = Result()
                 self._transactions.describe(result.transactions, log_time)
@@ -132,6 +136,10 @@ class Queries:
                 # Check the whole range, not only the first page, because later pages are read at
                 # the same revision. A blocked retry is queued ahead of new writers.
                 self._check_range(query, log_time)
+            elif kind == "changes" and query.changes.await_prepared:
+                prepared = self._locks.prepared_until(query.asked_at or NOW)
+                if any(part.writes for part in prepared):
+                    raise locked()
         except Rejection as rejection:
             # The client sends this time back as `query.asked_at` when it retries. A retried get
             # ignores locks acquired after that time, so that new locks cannot block it forever.
@@ -166,6 +174,16 @@ class Queries:
             return
         queue.wait(footprint, log_time)
         raise locked()
+
+    def _changes(self, query: ChangesQuery, log_time: int) -> Result:
+        result, versions = Result(), self._versions
+        answer = result.changes
+        answer.revision, answer.log_time = versions.revision, log_time
+        if query.after_revision != query.until_revision:
+            answer.cursor = fill_changes(
+                answer.page, query, versions, self._leases, self._engine, Budget(self._config)
+            )
+        return result
 
     def _validate(self, query: Validate) -> Result:
         """Check that the reads of a read-only transaction form a consistent snapshot."""

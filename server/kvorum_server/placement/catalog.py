@@ -14,6 +14,7 @@ from copy import copy
 from google.protobuf.message import DecodeError, Message
 
 from kvorum_proto.agreement import write_quorum_problem
+from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.command_pb2 import (
     AuthState,
     Error,
@@ -537,11 +538,12 @@ class CatalogMachine:
     # --- Read ---
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Run a query on the cluster's metadata, and return the result. A ``members`` query lists
-        the members, their replicas and the data format version. A ``users`` query lists the users
-        and roles.
-        """
+        """Run a query on the members, the users or the backup header."""
         result = Result()
+        if query.HasField("backup_header"):
+            users, limits = self.accounts.to_backup(), limits_of(self.config)
+            header = BackupHeader(level=self._level, settings=limits, users=users)
+            return Result(backup_header=header.SerializeToString(deterministic=True))
         if query.HasField("users"):
             result.users.enabled = self.accounts.enabled
             result.users.roles.extend(role for _, role in sorted(self.accounts.roles.items()))

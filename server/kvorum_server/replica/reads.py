@@ -414,6 +414,8 @@ class ReadQueue:
                 self._close(connection)
                 outcome = scan.advance(read.next_step(responses.moment)) or scan
             if isinstance(outcome, Result):
+                if outcome.HasField("changes"):
+                    outcome.changes.now_us = responses.outbox.wall_us
                 if outcome.HasField("history"):
                     _name_authors(outcome.history, responses.outbox.name_of)
                 self._finish(connection, request, read, outcome, responses)

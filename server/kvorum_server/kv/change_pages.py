@@ -1,0 +1,60 @@
+"""Lists all changes of a partition in order, for a continuous backup."""
+
+from bisect import bisect_right
+
+from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ErrorCode
+from kvorum_proto.wire.backup_file import encode_lease
+from kvorum_server.kv.commands.operations import check_revision
+from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.rows import EVENT_KEY, events, mod_revision
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.timeline_queries import CURSOR
+from kvorum_server.kv.versions.mvcc import Versions, fill_item, lease_of
+from kvorum_server.kv.versions.scan import Budget
+from kvorum_server.kv.versions.timeline import trailer_of
+from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_end, table_prefix
+from kvorum_server.storage.time_slice import TimeSlice
+
+
+def fill_changes(
+    page: ChangePage,
+    query: ChangesQuery,
+    versions: Versions,
+    leases: LeaseTable,
+    engine: Engine,
+    budget: Budget,
+) -> bytes:
+    """Add the next changes to `page`. Return the cursor of the rest, or b"" if there is none."""
+    after: int = query.after_revision
+    until: int = query.until_revision
+    if len(query.cursor) not in (0, CURSOR.size) or not 0 < after < until:
+        raise Rejection(ErrorCode.INVALID_REQUEST, "the cursor or the revisions are invalid")
+    check_revision(versions, after)
+    check_revision(versions, until)
+    space, position = versions.space, (EVENT_KEY.pack(after + 1, 0), 0)
+    first, skipped = max(position, CURSOR.unpack(query.cursor)) if query.cursor else position
+    values, current = versions.values(engine), table_prefix(space, Table.CURRENT)
+    time_slice, changes = TimeSlice(engine.clock), page.changes
+    start = table_prefix(space, Table.EVENT) + first
+    for row_key, row in engine.scan(start, table_end(space, Table.EVENT)):
+        trailer = trailer_of(row)
+        for index, (_, key, version) in enumerate(events(row)):
+            revision = mod_revision(version)
+            if revision > until:
+                return b""
+            if revision <= after or index < skipped:
+                continue
+            version = values.complete(current + escape(key), version)
+            if time_slice.is_over() or not budget.take(len(key) + len(version)):
+                return CURSOR.pack(row_key[PREFIX_BYTES:], index)
+            authors = bisect_right(trailer.revisions, revision)
+            author = trailer.authors[authors - 1] if authors else None
+            fill_item(changes.add(time_us=trailer.time_us, author=author).item, key, version)
+            identity = lease_of(version)
+            lease = leases.find(identity) if identity else None
+            if lease is not None and not lease.is_ending:
+                record = encode_lease(identity, lease.ttl_ms, False, lease.is_private, lease.owner)
+                page.leases[identity] = record
+        skipped = 0
+    return b""
