@@ -1044,7 +1044,7 @@ class Range(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only")
+    __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -1052,6 +1052,7 @@ class HistoryQuery(_message.Message):
     AFTER_REVISION_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     TRANSACTIONS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_REVISION_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -1059,7 +1060,8 @@ class HistoryQuery(_message.Message):
     after_revision: int
     keys_only: bool
     transactions_only: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., cursor: _Optional[bytes] = ..., after_revision: _Optional[int] = ..., keys_only: bool = ..., transactions_only: bool = ...) -> None: ...
+    until_revision: int
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., cursor: _Optional[bytes] = ..., after_revision: _Optional[int] = ..., keys_only: bool = ..., transactions_only: bool = ..., until_revision: _Optional[int] = ...) -> None: ...
 
 class TimeQuery(_message.Message):
     __slots__ = ("key", "range_end", "time_us", "now_us")

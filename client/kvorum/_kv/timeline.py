@@ -135,31 +135,36 @@ class Timeline:
         group: int,
         *,
         after: int = 0,
+        until: int = 0,
         limit: int = 0,
         keys_only: bool = False,
         transactions_only: bool = False,
     ) -> AsyncIterator[HistoryEvent]:
         """Yield the retained changes in `group`, newest first.
 
-        With the revision `after`, yield all later changes or raise `Compacted`.
+        With the revision `after`, yield all later changes or raise `Compacted`. The revision
+        `until` is an inclusive upper bound, unless it is 0.
         """
         query, count = Query(), 0
         request, route = query.history, self.caller.dispatcher.route(group)
         request.key, request.range_end, request.after_revision = self.key, self.range_end, after
         request.keys_only, request.transactions_only = keys_only, transactions_only
+        request.until_revision, request.limit = until, limit
         while True:
-            request.limit = limit and limit - count
             page = await self.caller.query(route, query, HISTORY, self.timeout)
             if 0 < after < page.compacted_revision:
                 raise Compacted(
                     f"revision {after} was compacted while it was read", page.compacted_revision
                 )
-            for change in page.changes:
+            # Nodes before release 0.5 ignore the bound. Full pages skip their surplus faster.
+            wanted = [one for one in page.changes if not 0 < until < one.item.mod_revision]
+            for change in wanted[: limit - count if limit else None]:
                 yield change
-            count += len(page.changes)
+            count += len(wanted)
             if not page.cursor or 0 < limit <= count:
                 return
             request.cursor = page.cursor
+            request.limit = limit - count if limit and len(wanted) == len(page.changes) else 0
 
 
 def _text(time_us: int) -> str:

@@ -63,9 +63,10 @@ class TimelineQueries:
         # Every key of a prefix's range, or a single key, contains these bytes.
         common = first[:-1] if not is_open and range_end.startswith(first[:-1]) else b""
         oldest = max(versions.compacted_revision, query.after_revision)
+        newest = query.until_revision if query.until_revision > 0 else REVISION_MAX
         budget, rows_left = Budget(self._config), self._config.scan_slice_rows
         values, current = versions.values(self._engine), table_prefix(versions.space, Table.CURRENT)
-        for name, row, remaining in self._rows_before(query.cursor, oldest):
+        for name, row, remaining in self._rows_before(query.cursor, oldest, newest):
             if rows_left <= 0:
                 page.cursor = CURSOR.pack(name, remaining)
                 return
@@ -80,7 +81,9 @@ class TimelineQueries:
             rows_left -= len(found)
             for index, (_, key, version) in reversed(list(enumerate(found))):
                 revision = mod_revision(version)
-                if revision <= oldest or key < first or (key >= range_end and not is_open):
+                if not (
+                    oldest < revision <= newest and first <= key and (key < range_end or is_open)
+                ):
                     continue
                 position = bisect_right(trailer.revisions, revision)
                 author = trailer.authors[position - 1] if position else None
@@ -96,11 +99,16 @@ class TimelineQueries:
                 change = page.changes.add(time_us=trailer.time_us, author=author)
                 fill_item(change.item, key, version, keys_only=query.keys_only)
 
-    def _rows_before(self, cursor: bytes, oldest: int) -> Iterator[tuple[bytes, bytes, int]]:
+    def _rows_before(
+        self, cursor: bytes, oldest: int, newest: int
+    ) -> Iterator[tuple[bytes, bytes, int]]:
         """Yield the key, the value and the number of unlisted events of each row, newest first."""
         start = self._prefix + EVENT_KEY.pack(min(oldest + 1, REVISION_MAX), 0)
         last, remaining = CURSOR.unpack(cursor) if cursor else (b"", 0)
         end = self._prefix + last + b"\x00" if cursor else self._end
+        if newest < self._versions.revision:
+            entry = self._moment(newest).revision
+            end = min(end, self._prefix + EVENT_KEY.pack(entry + 1, 0))
         if start < end:
             for key, row in self._engine.scan(start, end, reverse=True):
                 name = key[PREFIX_BYTES:]

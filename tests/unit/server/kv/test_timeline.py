@@ -128,6 +128,16 @@ def test_history_compacted_or_excluded_revisions_are_not_listed():
     assert harness.read(malformed).error.code == INVALID_REQUEST
 
 
+def test_history_until_revision_inside_an_entry_skips_later_rows():
+    harness = dated(0, config=Config(scan_slice_rows=20))
+    harness.apply(put(b"a"), put(b"b"), put(b"c"))
+    for _ in range(50):
+        harness.do(put(b"later"))
+    query = HistoryQuery(key=b"a", range_end=b"z", until_revision=4)
+    page = harness.read(Query(history=query)).history
+    assert ([one.item.key for one in page.changes], page.cursor) == ([b"b", b"a", b"key"], b"")
+
+
 def test_rows_below_level_6_have_no_trailer():
     harness = dated()
     harness.level, harness.wall_us = 5, at(0)
