@@ -116,6 +116,8 @@ class Auditor:
         for submission, encoded in zip(submissions, results, strict=True):
             if group != CATALOG_GROUP and not self._is_audited(submission):
                 continue  # the common case: skip decoding the result
+            if submission.record_archive.time_us:
+                continue  # sent every few seconds; only turning off the monitoring is audited
             result = Result.FromString(encoded)
             if group != CATALOG_GROUP and not self._is_audited(submission, result):
                 continue

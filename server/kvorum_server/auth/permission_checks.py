@@ -100,6 +100,8 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
             | "set_password"
         ):
             return authorize_capability(permissions, "users")
+        case "record_archive":
+            return authorize_capability(permissions, "backup")
         case (
             "join_member"
             | "place_group"

@@ -27,6 +27,7 @@ from kvorum_proto.command_pb2 import (
     Phase,
     Placement,
     Prepare,
+    RecordArchive,
     RecordBackup,
     Result,
     RevokedCertificate,
@@ -107,6 +108,7 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
     Table.REVOKED_CERTIFICATE: RevokedCertificate,
     Table.BACKUP: RecordBackup,
     Table.TOKEN: TokenRenewal,
+    Table.ARCHIVE: RecordArchive,
 }
 
 

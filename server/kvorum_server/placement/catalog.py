@@ -25,6 +25,7 @@ from kvorum_proto.command_pb2 import (
     Placement,
     Query,
     RaiseLevel,
+    RecordArchive,
     RecordBackup,
     Result,
     RevokedCertificate,
@@ -36,6 +37,7 @@ from kvorum_proto.command_pb2 import (
     User,
 )
 from kvorum_proto.levels import (
+    ARCHIVE_LEVEL,
     BACKUP_TIMES_LEVEL,
     BOOTSTRAP_LEVEL,
     EXPECTED_FIRST_LEVEL,
@@ -154,6 +156,7 @@ class CatalogMachine:
         self._meta, self._level, self.roster, self.accounts = self._load()
         self.backups = self._load_backups()
         """The Unix time of each partition's last backup."""
+        self.archive = self._load_archive()
         self._restored_versions = {
             one.number: one.password_version for one in bootstrap.users.users
         }
@@ -219,6 +222,8 @@ class CatalogMachine:
             limits = submission.raise_limits.limits
             problem = self._limits_problem(limits) or node_problem(self.config, limits)
             return _invalid(problem) if problem else None
+        if arm == "record_archive":
+            return self._check_archive(submission.record_archive)
         if arm == "set_replicas":
             return self._admit_replicas(submission.set_replicas.replicas)
         return self._admit_user_command(submission) if arm in _USER_COMMANDS else None
@@ -298,6 +303,18 @@ class CatalogMachine:
                 )
         return None
 
+    def _check_archive(self, command: RecordArchive) -> Error | None:
+        if self._level < ARCHIVE_LEVEL:
+            return _invalid(
+                f"continuous backup requires feature level {ARCHIVE_LEVEL}, but this cluster has "
+                f"{self._level}; upgrade all nodes, then run 'kvorum cluster level {ARCHIVE_LEVEL}'"
+            )
+        if command.time_us and not 0 < command.interval_seconds < math.inf:
+            return _invalid(
+                f"interval_seconds is {command.interval_seconds}; it must be positive and finite"
+            )
+        return None
+
     def _limits_problem(self, limits: Mapping[str, int]) -> str | None:
         if self._level < RAISED_LIMITS_LEVEL:
             return (
@@ -321,7 +338,7 @@ class CatalogMachine:
             if submissions is None:
                 submissions = _parse(entry.payload)
             for submission in submissions:
-                error = self._execute(submission, entry.index)
+                error = self._execute(submission, entry.index, entry.stamp)
                 result = Result(error=error) if error is not None else Result()
                 if error is None:
                     result.done.SetInParent()
@@ -330,7 +347,7 @@ class CatalogMachine:
         self._overlay.put(self._meta_key, self._meta.encode())
         return results
 
-    def _execute(self, submission: Submission, index: int) -> Error | None:
+    def _execute(self, submission: Submission, index: int, log_time: int) -> Error | None:
         """Apply one command from the Raft log to the cluster's metadata. Return an Error if the
         command is rejected, or None on success.
         """
@@ -358,6 +375,8 @@ class CatalogMachine:
             )
         if arm == "raise_limits":
             return self._raise_limits(submission.raise_limits.limits)
+        if arm == "record_archive":
+            return self._record_archive(submission.record_archive, log_time)
         if arm in _USER_COMMANDS:
             return self._change_users(submission, index)
         before = dict(self._rows(self.roster))
@@ -386,6 +405,21 @@ class CatalogMachine:
             self.backups[command.group] = command.at
             row = RecordBackup(group=command.group, at=command.at).SerializeToString()
             self._overlay.put(self._key(Table.BACKUP, _GROUP.pack(command.group)), row)
+
+    def _record_archive(self, command: RecordArchive, log_time: int) -> Error | None:
+        if error := self._check_archive(command):
+            return error
+        key = self._key(Table.ARCHIVE, b"")
+        if not command.time_us:
+            self.archive = None
+            self._overlay.delete(key)
+            return None
+        # An earlier time also replaces the report, because the later one may be from a wrong clock.
+        self.archive = RecordArchive(
+            time_us=command.time_us, interval_seconds=command.interval_seconds, log_time=log_time
+        )
+        self._overlay.put(key, self.archive.SerializeToString(deterministic=True))
+        return None
 
     def _renew_tokens(self, renewals: Iterable[TokenRenewal]) -> None:
         ends = self.accounts.token_ends
@@ -647,6 +681,7 @@ class CatalogMachine:
         assert roster == self.roster, "the roster differs from the rows"
         assert accounts == self.accounts, "the accounts differ from the rows"
         assert self._load_backups() == self.backups, "the backup times differ from the rows"
+        assert self._load_archive() == self.archive, "the archive's report differs from its row"
         roster.check_invariants()
         accounts.check_invariants()
         supported = min((member.supported_level for member in self.members()), default=level)
@@ -722,6 +757,10 @@ class CatalogMachine:
 
     def _load_backups(self) -> dict[GroupId, float]:
         return {one.group: one.at for one in map(RecordBackup.FromString, self._scan(Table.BACKUP))}
+
+    def _load_archive(self) -> RecordArchive | None:
+        row = self._overlay.get(self._key(Table.ARCHIVE, b""))
+        return None if row is None else RecordArchive.FromString(row)
 
     def _scan(self, table: Table) -> Iterator[bytes]:
         start, end = table_prefix(self._space, table), table_end(self._space, table)

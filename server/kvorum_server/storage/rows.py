@@ -73,6 +73,7 @@ class Table(enum.IntEnum):
     REVOKED_CERTIFICATE = 24
     BACKUP = 25
     TOKEN = 26
+    ARCHIVE = 27
 
 
 class DamagedRows(StorageError):
