@@ -38,7 +38,7 @@ INSTALLED = ROOT / "build" / "releases"
 def installed(release: Release) -> Path:
     """Return the directory of the modules of `release`, which is built on first use.
 
-    Skip the test if the clone lacks the commit.
+    If the clone lacks the commit, skip the test, or fail it in CI.
     """
     modules = INSTALLED / release.commit
     INSTALLED.mkdir(parents=True, exist_ok=True)
@@ -58,7 +58,10 @@ def _build_wheel(release: Release, source: Path) -> Path:
         ["git", "archive", release.commit], cwd=ROOT, capture_output=True, check=False
     )
     if archive.returncode:
-        pytest.skip(f"{release.version} is not in this clone; run 'git fetch --unshallow'")
+        reason = f"{release.version} is not in this clone; run 'git fetch --unshallow'"
+        if os.environ.get("CI") == "true":
+            pytest.fail(reason)
+        pytest.skip(reason)
     subprocess.run(["tar", "-x", "-C", str(source)], input=archive.stdout, check=True)
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel"]
     interpreted = os.environ | {"KVORUM_COMPILE": "0"}
