@@ -245,16 +245,20 @@ class Author(_message.Message):
     def __init__(self, user: _Optional[int] = ..., expired: bool = ..., transaction: _Optional[bytes] = ..., started_us: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class EventTrailer(_message.Message):
-    __slots__ = ("time_us", "run_start", "revisions", "authors")
+    __slots__ = ("time_us", "run_start", "revisions", "authors", "entry_bytes", "earlier_bytes")
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     RUN_START_FIELD_NUMBER: _ClassVar[int]
     REVISIONS_FIELD_NUMBER: _ClassVar[int]
     AUTHORS_FIELD_NUMBER: _ClassVar[int]
+    ENTRY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_BYTES_FIELD_NUMBER: _ClassVar[int]
     time_us: int
     run_start: int
     revisions: _containers.RepeatedScalarFieldContainer[int]
     authors: _containers.RepeatedCompositeFieldContainer[Author]
-    def __init__(self, time_us: _Optional[int] = ..., run_start: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ..., authors: _Optional[_Iterable[_Union[Author, _Mapping]]] = ...) -> None: ...
+    entry_bytes: int
+    earlier_bytes: int
+    def __init__(self, time_us: _Optional[int] = ..., run_start: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ..., authors: _Optional[_Iterable[_Union[Author, _Mapping]]] = ..., entry_bytes: _Optional[int] = ..., earlier_bytes: _Optional[int] = ...) -> None: ...
 
 class Item(_message.Message):
     __slots__ = ("key", "value", "create_revision", "mod_revision", "version", "lease")
@@ -417,10 +421,22 @@ class LeaseExpire(_message.Message):
     def __init__(self, leases: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Compact(_message.Message):
-    __slots__ = ("revision",)
+    __slots__ = ("revision", "mode")
+    class Mode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        DELETE: _ClassVar[Compact.Mode]
+        HIDE: _ClassVar[Compact.Mode]
+        HIDE_AND_DELETE: _ClassVar[Compact.Mode]
+        DELETE_HIDDEN: _ClassVar[Compact.Mode]
+    DELETE: Compact.Mode
+    HIDE: Compact.Mode
+    HIDE_AND_DELETE: Compact.Mode
+    DELETE_HIDDEN: Compact.Mode
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
     revision: int
-    def __init__(self, revision: _Optional[int] = ...) -> None: ...
+    mode: Compact.Mode
+    def __init__(self, revision: _Optional[int] = ..., mode: _Optional[_Union[Compact.Mode, str]] = ...) -> None: ...
 
 class TransactionId(_message.Message):
     __slots__ = ("number", "primary", "not_after")
@@ -1024,15 +1040,17 @@ class Query(_message.Message):
     def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., history: _Optional[_Union[HistoryQuery, _Mapping]] = ..., time: _Optional[_Union[TimeQuery, _Mapping]] = ..., changes: _Optional[_Union[ChangesQuery, _Mapping]] = ..., backup_header: _Optional[_Union[BackupHeaderQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
-    __slots__ = ("key", "revision")
+    __slots__ = ("key", "revision", "rejects_hidden")
     KEY_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    REJECTS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     revision: int
-    def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
+    rejects_hidden: bool
+    def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ..., rejects_hidden: bool = ...) -> None: ...
 
 class Range(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted")
+    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -1043,6 +1061,7 @@ class Range(_message.Message):
     WITH_TOTAL_FIELD_NUMBER: _ClassVar[int]
     ETCD_LAYOUT_FIELD_NUMBER: _ClassVar[int]
     INCLUDES_COMPACTED_FIELD_NUMBER: _ClassVar[int]
+    REJECTS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -1053,7 +1072,8 @@ class Range(_message.Message):
     with_total: bool
     etcd_layout: bool
     includes_compacted: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ...) -> None: ...
+    rejects_hidden: bool
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
     __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision")
@@ -1291,10 +1311,12 @@ class TxnResult(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., succeeded: bool = ..., results: _Optional[_Iterable[_Union[Result, _Mapping]]] = ...) -> None: ...
 
 class CompactResult(_message.Message):
-    __slots__ = ("revision",)
+    __slots__ = ("revision", "compacted_revision")
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    COMPACTED_REVISION_FIELD_NUMBER: _ClassVar[int]
     revision: int
-    def __init__(self, revision: _Optional[int] = ...) -> None: ...
+    compacted_revision: int
+    def __init__(self, revision: _Optional[int] = ..., compacted_revision: _Optional[int] = ...) -> None: ...
 
 class SessionOpenResult(_message.Message):
     __slots__ = ("session", "idle_ms", "window")

@@ -100,5 +100,7 @@ RELAY_LEVEL: Final = 7
 """Nodes relay the calls of clients to other members."""
 SWEEP_BUDGET_LEVEL: Final = 7
 """A sweep leaves ``range_keys_max`` to the other deletes of its txn, and is limited in bytes."""
+UNDO_HISTORY_LEVEL: Final = 7
+"""Entries record the size of their history, and etcd's ``Compact`` only hides revisions."""
 WRITE_OPTIONS_LEVEL: Final = 7
 """The writes of a transaction can have a TTL or a lease, or be sequential."""
