@@ -1,8 +1,8 @@
 """The exceptions of this library; docs/reference/errors.md explains how to handle them.
 
 `UnknownOutcome` means that a write may or may not have been applied. Any other error means that the
-request changed nothing. The exceptions are `put_many` and `delete_range`, which consist of
-independent writes: if one is rejected, others may have succeeded.
+request changed nothing. The exceptions are `put_many`, `delete_range` and a large `revert`, which
+consist of independent writes: if one is rejected, others may have succeeded.
 
 Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE, WINDOW_EXCEEDED) and
 leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the caller only as
@@ -99,6 +99,8 @@ class Conflict(KvorumError):
 class RevertConflict(Conflict):
     """Keys were changed after the preview of a revert, which did not overwrite them.
 
+    Nothing was written, unless the error is a `PartlyReverted`.
+
     Attributes:
         keys: The changed keys.
     """
@@ -106,6 +108,18 @@ class RevertConflict(Conflict):
     def __init__(self, message: str, keys: tuple[bytes, ...] = ()) -> None:
         super().__init__(message, None)
         self.keys = keys
+
+
+class PartlyReverted(RevertConflict):
+    """A revert in several transactions wrote all keys except `keys`, which had changed.
+
+    Attributes:
+        written: The number of keys that were reverted.
+    """
+
+    def __init__(self, message: str, keys: tuple[bytes, ...] = (), written: int = 0) -> None:
+        super().__init__(message, keys)
+        self.written = written
 
 
 class InvalidRequest(KvorumError, ValueError):

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import difflib
 import json
 import os
 import sys
-from collections.abc import Callable, Iterable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from datetime import datetime
-from itertools import islice
+from itertools import chain, islice
 
 import click
 
-from kvorum import AsyncClient, Revert, RevertConflict
+from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
@@ -28,91 +30,172 @@ from kvorum_cli.views.output import (
 )
 
 PREVIEW_KEYS_MAX = 40
+DIFF_LINES_MAX = 2000
+"""Longer values are not compared, because the time grows quadratically."""
 
 
 @click.command(
     cls=Command,
     examples="""
-    kvorum revert config/color --to 41
+    kvorum revert config/color --before 42
     kvorum revert --prefix config/ --to '10m ago'
+    kvorum revert --match 'app/*/host' --only restore --to '1h ago'
     kvorum revert --prefix config/ --from-backup nightly.kvb --dry-run
     """,
 )
 @click.argument("key", required=False)
 @click.option("--prefix", metavar="PREFIX", help="Revert all keys with this prefix.")
+@click.option("--everything", is_flag=True, help="Revert all keys.")
+@click.option("--match", multiple=True, metavar="GLOB", help="Only matching keys. Repeatable.")
+@click.option("--exclude", multiple=True, metavar="GLOB", help="Omit matching keys. Repeatable.")
+@click.option(
+    "--only",
+    multiple=True,
+    type=click.Choice(["restore", "change", "delete"]),
+    help="Only this action. Repeatable.",
+)
 @click.option("--to", type=Point(), metavar="REVISION|TIME", help="The state to return to.")
+@click.option("--before", type=Point(), metavar="REVISION|TIME", help="The first change to undo.")
 @click.option("--from-backup", metavar="FILE", help="Return to the state in this backup.")
+@click.option("--skip-conflicts", is_flag=True, help="Omit keys that change after the preview.")
+@click.option("--diff", is_flag=True, help="Show how the values will change.")
 @click.option("--dry-run", is_flag=True, help="List all keys that differ; write nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def revert(
     key: str | None,
     prefix: str | None,
+    everything: bool,
+    match: tuple[str, ...],
+    exclude: tuple[str, ...],
+    only: tuple[str, ...],
     to: int | datetime | None,
+    before: int | datetime | None,
     from_backup: str | None,
+    skip_conflicts: bool,
+    diff: bool,
     dry_run: bool,
     yes: bool,
 ) -> None:
     """Return KEY, or a prefix, to an earlier state.
 
-    Shows the keys to restore, change and delete, and asks for confirmation. Keys with a lease are
-    skipped. A key that changes after the preview is not overwritten; the exit code is then 3. TIME
-    is an age such as '10m ago', or ISO 8601.
+    Shows the keys to delete, restore and change, and asks for confirmation. A key that changes
+    after the preview is not overwritten; without --skip-conflicts, the exit code is then 3. GLOB
+    must match the whole key. TIME is an age such as '10m ago', or ISO 8601.
     """
-    if (key is None) == (prefix is None):
-        raise click.UsageError("give either KEY or --prefix")
-    if not (key or prefix):
-        raise click.UsageError("KEY or --prefix is empty; name the keys to revert")
-    if (to is None) == (from_backup is None):
-        raise click.UsageError("give either --to or --from-backup")
+    ranges = (key is not None) + (prefix is not None) + everything
+    if ranges > 1 or not (ranges or match):
+        raise click.UsageError("give either KEY, --prefix or --everything")
+    if "" in (key, prefix):
+        raise click.UsageError("KEY or --prefix is empty; name the keys, or use --everything")
+    if sum(one is not None for one in (to, before, from_backup)) != 1:
+        raise click.UsageError("give either --to, --before or --from-backup")
     name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
+    patterns = [os.fsencode(one) for one in match]
     with (
         nullcontext() if from_backup is None else open_input(from_backup) as file,
         progress_bar("comparing", in_bytes=False),
     ):
-        plan = call(lambda kv: kv.revert(name, prefix=stem, to=to, from_backup=file, dry_run=True))
-    target = plan.time.isoformat() if plan.time else f"revision {to}"
-    if not (plan.writes or plan.skipped) and not call(lambda kv: _exists(kv, name, stem)):
-        write_note(f"no key matches {escape(name or stem or b'')}, now or in the earlier state")
+        plan = call(
+            lambda kv: kv.revert(
+                name,
+                prefix=stem,
+                everything=everything,
+                match=patterns or None,
+                exclude=map(os.fsencode, exclude),
+                only=only or None,
+                to=to,
+                before=before,
+                from_backup=file,
+                diff=diff,
+                dry_run=True,
+            )
+        )
+    if not (plan.writes or plan.skipped or plan.warnings):
+        for word in call(lambda kv: _unmatched(kv, name, stem, patterns)):
+            earlier = "" if only or exclude else ", now or in the earlier state"
+            write_note(f"no key matches {escape(word)}{earlier}")
+    _carry_out(plan, skip_conflicts=skip_conflicts, diff=diff, dry_run=dry_run, yes=yes)
+
+
+def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool, yes: bool) -> None:
+    """Preview `plan`, confirm it, apply it and report the result."""
     must_ask, as_json = plan.writes and not (dry_run or yes), settings().json
     if must_ask or not as_json:
         write = (lambda line: write_stderr(f"{line}\n")) if as_json else write_line
-        _preview(plan, target, None if dry_run else PREVIEW_KEYS_MAX, write)
+        _preview(plan, None if dry_run else PREVIEW_KEYS_MAX, diff, write)
         sys.stdout.flush()
     for warning in plan.warnings:
         write_note(f"warning: {warning}")
     if must_ask:
         _confirm()
-    conflict = _apply(plan, target) if plan.writes and not dry_run else None
-    conflicts = conflict.keys if conflict else ()
-    written = 0 if dry_run or (conflicts and plan.atomic) else plan.writes - len(conflicts)
+    conflict = _apply(plan, skip_conflicts) if plan.writes and not dry_run else None
+    is_partial = isinstance(conflict, PartlyReverted)
+    written = 0 if dry_run or (conflict and not is_partial) else plan.writes - len(plan.conflicts)
     if as_json:
-        _write_json(plan, dry_run, written, conflicts)
+        _write_json(plan, dry_run, written, diff)
     else:
-        for changed in conflicts:
+        for changed in plan.conflicts:
             write_line(f"conflict\t{escape(changed)}")
         if written:
             write_line(f"reverted {key_count(written)}")
     if conflict:
-        raise Stop(Exit.CONFLICT, f"conflict: {conflict}")
+        raise Stop(Exit.CONFLICT, f"{'partly reverted' if is_partial else 'conflict'}: {conflict}")
 
 
-async def _exists(kv: AsyncClient, key: bytes | None, prefix: bytes | None) -> bool:
-    return bool(await (kv.count(prefix=prefix) if key is None else kv.get(key)))
+async def _unmatched(
+    kv: AsyncClient, key: bytes | None, prefix: bytes | None, patterns: list[bytes]
+) -> list[bytes]:
+    """Return the arguments that select no current key."""
+    if key:
+        return [] if await kv.get(key) else [key]
+    if prefix and not await kv.count(prefix=prefix):
+        return [prefix]
+    return [
+        one
+        for one in patterns
+        if not [item async for item in kv.scan(prefix=prefix, match=one, limit=1, keys_only=True)]
+    ]
 
 
-def _preview(plan: Revert, target: str, limit: int | None, write: Callable[[str], None]) -> None:
-    for step in islice(plan.steps(), limit):
-        write(f"{step.action}\t{escape(step.key)}")
+def _diff(current: bytes | None, wanted: bytes | None) -> Iterator[str]:
+    """Yield a unified diff without its header. Binary and very long values show their size."""
+    sides = [[] if one is None else one.split(b"\n") for one in (current, wanted)]
+    if max(map(len, sides)) > DIFF_LINES_MAX or b"\0" in (current or b"") + (wanted or b""):
+        for sign, value in (("-", current), ("+", wanted)):
+            if value is not None:
+                yield f"{sign}({len(value)} bytes)"
+    elif current == wanted:
+        yield "(the lease is removed)"
+    else:
+        old, new = ([escape(line) for line in side] for side in sides)
+        yield from islice(difflib.unified_diff(old, new, lineterm=""), 3, None)
+
+
+def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str], None]) -> None:
+    deletes = (step for step in plan.steps() if step.action == "delete")
+    others = (step for step in plan.steps() if step.action != "delete")
+    # Scripts read two columns.
+    authors = plan.authors if diff or sys.stdout.isatty() else {}
+    for step in islice(chain(deletes, others), limit):
+        author = f"\t{escape(authors[step.key].encode())}" if step.key in authors else ""
+        write(f"{step.action}\t{escape(step.key)}{author}")
+        if diff and step.action != "skip":
+            for line in _diff(plan.replaced(step), step.value):
+                write(f"  {line}")
     if limit and plan.writes + plan.skipped > limit:
         write(f"and {plan.writes + plan.skipped - limit} more; --dry-run lists all")
     if plan.skipped:
         write(f"skipping {key_count(plan.skipped)} with a lease")
+    if set(plan.authors.values()) - {"(anonymous)"}:
+        ranked = Counter(plan.authors.values()).most_common()
+        names = (f"{escape(name.encode())} ({key_count(count)})" for name, count in ranked)
+        write(f"last changed by {', '.join(names)}")
     if not plan.writes:
-        write(f"back to {target}: nothing to write")
+        write(f"back to {plan.target}: nothing to write")
         return
     steps = "in one transaction" if plan.atomic else "not atomically (too large for a transaction)"
     counts = f"restore {plan.restored}, change {plan.changed}, delete {plan.deleted}"
-    write(f"back to {target}: {counts}, {steps}")
+    write(f"back to {plan.target}: {counts}, {steps}")
 
 
 def _confirm() -> None:
@@ -124,7 +207,7 @@ def _confirm() -> None:
         raise Stop(Exit.REFUSED, "nothing was written")
 
 
-def _apply(plan: Revert, target: str) -> RevertConflict | None:
+def _apply(plan: Revert, skip_conflicts: bool) -> RevertConflict | None:
     written = 0
 
     async def apply(client: AsyncClient) -> RevertConflict | None:
@@ -135,7 +218,7 @@ def _apply(plan: Revert, target: str) -> RevertConflict | None:
 
         try:
             with progress_bar("reverting", in_bytes=False) as show:
-                await client.apply_revert(plan, progress=progress)
+                await client.apply_revert(plan, skip_conflicts=skip_conflicts, progress=progress)
         except RevertConflict as conflict:
             return conflict
         return None
@@ -149,23 +232,29 @@ def _apply(plan: Revert, target: str) -> RevertConflict | None:
         raise Stop(
             stop.code,
             f"the revert stopped after at least {written} of {key_count(plan.writes)}; to finish, "
-            f"run it again with the same target ({target}): {stop}",
+            f"run it again with the same target, {plan.target}: {stop}",
         ) from None
 
 
-def _write_json(plan: Revert, dry_run: bool, written: int, conflicts: Iterable[bytes]) -> None:
+def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
     """Write one object, without holding all its keys in memory."""
     summary = {
         "time": plan.time and plan.time.isoformat(),
+        "target": plan.target,
         **{name: getattr(plan, name) for name in ("restored", "changed", "deleted", "skipped")},
         "atomic": plan.atomic,
         "dry_run": dry_run,
         "written": written,
         "warnings": plan.warnings,
-        "conflicts": [json_field("key", key) for key in conflicts],
+        "conflicts": [json_field("key", key) for key in plan.conflicts],
     }
     sys.stdout.write(json.dumps(summary, ensure_ascii=False)[:-1] + ', "keys": [')
     for index, step in enumerate(plan.steps()):
         fields = {"action": step.action, **json_field("key", step.key)}
+        if step.key in plan.authors:
+            fields["author"] = plan.authors[step.key]
+        if diff:
+            for name, value in (("value", step.value), ("replaced", plan.replaced(step))):
+                fields |= {} if value is None else json_field(name, value)
         sys.stdout.write(("," if index else "") + "\n" + json.dumps(fields, ensure_ascii=False))
     write_line("]}")

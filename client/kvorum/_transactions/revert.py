@@ -2,9 +2,8 @@
 
 import inspect
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
-from datetime import datetime
 from typing import BinaryIO
 
 from kvorum._errors import (
@@ -12,14 +11,18 @@ from kvorum._errors import (
     DeadlineExceeded,
     InvalidRequest,
     KvorumError,
+    PartlyReverted,
     RevertConflict,
     Unavailable,
 )
 from kvorum._io.caller import partly_applied
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
-from kvorum._kv.timeline import Timeline, as_point, key_or_prefix
+from kvorum._kv.timeline import Timeline
 from kvorum._transactions.revert_plan import Revert, Row, differences, read_backup
+from kvorum._transactions.revert_review import review
+from kvorum._transactions.revert_selection import Selection
+from kvorum._transactions.revert_target import point_of, preceding, reject_unix_time
 from kvorum._transactions.snapshots import past, present
 from kvorum._transactions.transactions import Transaction
 from kvorum._types import Bytes, Duration, Item, Time
@@ -36,21 +39,36 @@ class RevertMethods(KeyValue):
         key: Bytes | None = None,
         *,
         prefix: Bytes | None = None,
+        everything: bool = False,
+        match: Bytes | Iterable[Bytes] | None = None,
+        exclude: Bytes | Iterable[Bytes] | None = None,
+        only: str | Iterable[str] | None = None,
         to: int | Time | None = None,
+        before: int | Time | None = None,
         from_backup: str | os.PathLike[str] | BinaryIO | None = None,
+        skip_conflicts: bool = False,
+        diff: bool = False,
         dry_run: bool = False,
         timeout: Duration | None = None,
     ) -> Revert:
         """Return a key, or all keys with a prefix, to an earlier state.
 
         Deleted keys are restored, changed keys get their earlier value, and newer keys are deleted.
-        Keys that have or had a lease are skipped. The writes are made by `apply_revert`.
+        Keys that had a lease, and newer keys that have one, are skipped. See also `apply_revert`.
 
         Args:
             key: A single key.
             prefix: Select the keys with this prefix instead. It must not be empty.
+            everything: Select all keys instead.
+            match: Revert only keys that match one of these `fnmatch` patterns as a whole. Their
+                common start is the default for `prefix`.
+            exclude: Do not revert keys that match one of these patterns.
+            only: Limit the actions to `"restore"`, `"change"`, `"delete"`, or several of them.
             to: The revision or the time of the earlier state.
+            before: Instead of `to`, the revision or the time of the first change to undo.
             from_backup: Instead of `to`, the path of a backup, or a backup open for binary reading.
+            skip_conflicts: As in `apply_revert`.
+            diff: Keep the current values for `Revert.replaced`.
             dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`.
             timeout: The deadline for each request, in seconds.
 
@@ -74,39 +92,41 @@ class RevertMethods(KeyValue):
             await kv.delete_range(prefix="app/")
             assert (await kv.revert(prefix="app/", to=before)).restored == 2
         """
-        first, range_end = key_or_prefix(key, prefix)
-        if not (key or prefix):
-            raise InvalidRequest("the key or prefix is empty; name the keys to revert")
-        point = None if to is None else as_point(to, "to")
-        if (point is None) == (from_backup is None) or point == 0:
-            raise InvalidRequest("give either from_backup, or a time or positive revision as to")
-        timeline = await Timeline.of(self._caller, first, range_end, timeout, "revert")
+        selection = Selection(key, prefix, everything, match, exclude, only)
+        if sum(one is not None for one in (to, before, from_backup)) != 1:
+            raise InvalidRequest("give exactly one of to, before and from_backup")
+        point, namespace = point_of(to, before), self._caller.name_prefix
+        timeline = await Timeline.of(self._caller, *selection.range, timeout, "revert")
         table = await self._caller.table("revert", timeout)
         if from_backup is None:
             assert point is not None, "checked above"
-            plan = Revert(self._caller, point if isinstance(point, datetime) else None)
-            wanted = await past(timeline, point)
-            await plan._fill(differences(wanted, await present(timeline)), table)
+            await reject_unix_time(timeline, point)
+            point = point if before is None else await preceding(timeline, point)
+            plan, wanted = Revert(self._caller, point), await past(timeline, point)
+            await plan._fill(differences(wanted, await present(timeline), selection), table, diff)
         else:
             with (
                 open(from_backup, "rb")
                 if isinstance(from_backup, str | bytes | os.PathLike)
                 else nullcontext(from_backup)
             ) as file:
-                backup = await read_backup(file, timeline)
+                backup = await read_backup(file, selection, namespace)
             plan, current = Revert(self._caller, backup.time), await present(timeline)
-            await plan._fill(backup.differences(current, self._caller.name_prefix), table)
+            await plan._fill(backup.differences(current, selection, namespace), table, diff)
             plan.warnings = tuple(backup.warnings())
-        if not dry_run:
-            for warning in plan.warnings:
-                warn_application(warning)
-            await self.apply_revert(plan, timeout=timeout)
+        if dry_run:
+            await review(plan, timeline, selection, from_backup is not None)
+            return plan
+        for warning in plan.warnings:
+            warn_application(warning)
+        await self.apply_revert(plan, skip_conflicts=skip_conflicts, timeout=timeout)
         return plan
 
     async def apply_revert(
         self,
         plan: Revert,
         *,
+        skip_conflicts: bool = False,
         progress: Callable[[int], object] | None = None,
         timeout: Duration | None = None,
     ) -> None:
@@ -118,11 +138,14 @@ class RevertMethods(KeyValue):
 
         Args:
             plan: The result of `revert`.
+            skip_conflicts: Write all unchanged keys, and list the others in `plan.conflicts`
+                instead of raising an error.
             progress: Called after each transaction with the number of keys reverted so far.
             timeout: The deadline for each transaction, in seconds.
 
         Raises:
-            RevertConflict: Keys were changed after the preview.
+            RevertConflict: Keys were changed after the preview, and nothing was written.
+            PartlyReverted: Keys were changed after the preview, and the others were written.
             UnknownOutcome: Some of the keys may have been written.
 
         Example::
@@ -138,11 +161,11 @@ class RevertMethods(KeyValue):
         if plan._scope != (self._caller.dispatcher.cluster_id, self._caller.name_prefix):
             raise InvalidRequest("the revert was previewed in another cluster or namespace")
         conflicts: list[bytes] = []
-        handled = 0
+        handled, is_atomic = 0, plan.atomic and not skip_conflicts
         for location in plan._batches:
             rows = list(plan._spool.read([location]))
             try:
-                conflicts += await self._write_batch(rows, plan.atomic, timeout)
+                conflicts += await self._write_batch(rows, is_atomic, timeout)
             except KvorumError as error:
                 if not handled:
                     raise
@@ -153,17 +176,13 @@ class RevertMethods(KeyValue):
                 error.add_note(problem)
                 raise
             handled += len(rows)
-            if progress is not None and not (conflicts and plan.atomic):
+            if progress is not None and not (conflicts and is_atomic):
                 reported = progress(handled - len(conflicts))
                 if inspect.isawaitable(reported):
                     await reported
-        if conflicts:
-            outcome = "nothing was written" if plan.atomic else "all other keys were reverted"
-            raise RevertConflict(
-                f"{len(conflicts)} of the keys changed after the preview, such as "
-                f"{conflicts[0][:60]!r}; {outcome}; review the changes and revert again",
-                tuple(conflicts),
-            )
+        plan.conflicts = tuple(conflicts)
+        if conflicts and not skip_conflicts:
+            raise _conflict(plan, 0 if is_atomic else handled - len(conflicts))
 
     async def _write_batch(
         self, rows: list[Row], is_atomic: bool, timeout: Duration | None
@@ -190,7 +209,18 @@ class RevertMethods(KeyValue):
                     if (item.mod_revision if item else 0) == revision:
                         unchanged.append(row)
                     # An interrupted attempt may have written the key.
-                    elif (item.value if item else None) != value:
+                    elif (item.value if item else None) != value or (item and item.lease):
                         conflicts.append(key)
             rows = unchanged
         return conflicts
+
+
+def _conflict(plan: Revert, written: int) -> RevertConflict:
+    keys = plan.conflicts
+    problem = f"{len(keys)} of the keys changed after the preview, such as {keys[0][:60]!r}"
+    if written:
+        outcome = f"{written} of {plan.writes} keys were reverted"
+        return PartlyReverted(f"{outcome}, but {problem}; review these changes", keys, written)
+    return RevertConflict(
+        f"{problem}; nothing was written; revert again, and exclude them or skip conflicts", keys
+    )

@@ -14,8 +14,8 @@ from typing import Any, BinaryIO, Literal, NamedTuple, TypeAlias
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._io.caller import Caller
-from kvorum._kv.timeline import Timeline
 from kvorum._operations import REQUEST_BYTES_MAX
+from kvorum._transactions.revert_selection import Selection
 from kvorum._types import Item
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.times import from_microseconds
@@ -25,6 +25,8 @@ from kvorum_proto.wire.tokens import partition_of
 Action: TypeAlias = Literal["restore", "change", "delete", "skip"]
 Row: TypeAlias = tuple[Action, bytes, bytes | None, int]
 """An action, its key, the value to write, and the key's revision at the preview (0 if absent)."""
+Difference: TypeAlias = tuple[Action, bytes, bytes | None, Item | None]
+"""A `Row` with the current item in place of its revision."""
 
 BATCH_KEYS_MAX = 500
 """Per partition. Each key is read and written, and ``transaction_keys_max`` defaults to 1000."""
@@ -35,9 +37,14 @@ ROW_OVERHEAD_BYTES = 40
 class Spool:
     """Lists of plain values in a temporary file, which is deleted with this object."""
 
-    def __init__(self) -> None:
+    def __init__(self, content: bytes = b"") -> None:
         self._file = tempfile.TemporaryFile()  # noqa: SIM115 - closed by the finalizer
         weakref.finalize(self, self._file.close)
+        self._file.write(content)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        self._file.seek(0)
+        return Spool, (self._file.read(),)
 
     def add(self, rows: list[Any]) -> tuple[int, int]:
         """Store `rows`, and return their location."""
@@ -55,8 +62,9 @@ class RevertStep(NamedTuple):
     Returned by `Revert.steps`; users do not construct it.
 
     Attributes:
-        action: `"restore"` for a key that was deleted, `"change"` for one whose value differs,
-            `"delete"` for one that did not exist, or `"skip"` for one that has or had a lease.
+        action: `"restore"` for a key that was deleted, `"change"` for one whose value differs or
+            that got a lease, `"delete"` for one that did not exist, or `"skip"` for one that had a
+            lease or is new and has one.
         key: The key.
         value: The value to write, or None.
     """
@@ -76,19 +84,28 @@ class Revert:
         restored: The number of deleted keys to restore.
         changed: The number of keys whose value is changed back.
         deleted: The number of keys to delete.
-        skipped: The number of keys that differ, but have or had a lease.
+        skipped: The number of keys that differ, but are left to their lease.
         time: The time of the earlier state, or None for a revision.
-        warnings: Messages about keys that the backup does not or may not cover.
+        revision: The revision of the earlier state, or None for a time or a backup.
+        target: The earlier state as text. A preview includes the time of a revision.
+        authors: In a preview, the last author of each of the first 100,000 keys to write, if known.
+        warnings: Messages about a doubtful target, or keys that the backup may not cover.
+        conflicts: The keys that were not written because they changed after the preview.
     """
 
-    def __init__(self, caller: Caller, time: datetime | None) -> None:
+    def __init__(self, caller: Caller, point: int | datetime) -> None:
         self.restored = self.changed = self.deleted = self.skipped = 0
-        self.time = time
+        self.time = point if isinstance(point, datetime) else None
+        self.revision = point if isinstance(point, int) else None
+        self.target = self.time.isoformat() if self.time else f"revision {point}"
+        self.authors: dict[bytes, str] = {}
+        self.conflicts: tuple[bytes, ...] = ()
         self.warnings: tuple[str, ...] = ()
         self._scope = caller.dispatcher.cluster_id, caller.name_prefix
         self._spool = Spool()
         self._batches: list[tuple[int, int]] = []
         self._skips: list[tuple[int, int]] = []
+        self._replaced: dict[bytes, tuple[int, int]] | None = None
 
     def __repr__(self) -> str:
         return (
@@ -121,13 +138,40 @@ class Revert:
         """
         return (RevertStep(*row[:3]) for row in self._spool.read(self._batches + self._skips))
 
-    async def _fill(self, rows: AsyncIterator[Row], table: RoutingTable) -> None:
+    def replaced(self, step: RevertStep) -> bytes | None:
+        """Return the value that a step overwrites or deletes.
+
+        Args:
+            step: One of `steps`.
+
+        Returns:
+            The value at the preview, or None if the key is restored or skipped.
+
+        Raises:
+            InvalidRequest: `revert` was called without `diff`.
+
+        Example::
+
+            await kv.put("color", "red")
+            wrong = await kv.put("color", "blue")
+            plan = await kv.revert("color", before=wrong.revision, diff=True)
+            assert [plan.replaced(step) for step in plan.steps()] == [b"blue"]
+        """
+        if self._replaced is None:
+            raise InvalidRequest("the replaced values were not kept; call revert with diff=True")
+        location = self._replaced.get(step.key)
+        return next(self._spool.read([location])) if location else None
+
+    async def _fill(self, rows: AsyncIterator[Difference], table: RoutingTable, diff: bool) -> None:
         """Store `rows` in batches that each fit in a transaction."""
+        self._replaced = {} if diff else None
         batch: list[Row] = []
         skips: list[Row] = []
         keys, sizes, actions = Counter[int](), Counter[int](), Counter[Action]()
-        async for row in rows:
-            action, key, value, _ = row
+        async for action, key, value, current in rows:
+            row = action, key, value, current.mod_revision if current else 0
+            if current and self._replaced is not None:
+                self._replaced[key] = self._spool.add([current.value])
             actions[action] += 1
             if action == "skip":
                 skips.append(row)
@@ -151,26 +195,24 @@ class Revert:
 
 
 async def differences(
-    wanted: AsyncIterator[Item], current: AsyncIterator[Item]
-) -> AsyncIterator[Row]:
-    """Yield the rows that turn `current` into `wanted`. Both are in key order."""
+    wanted: AsyncIterator[Item], current: AsyncIterator[Item], selection: Selection
+) -> AsyncIterator[Difference]:
+    """Yield the selected rows that turn `current` into `wanted`. Both are in key order."""
     old, new = await anext(wanted, None), await anext(current, None)
+    row: Difference | None
     while old or new:
         if old and (not new or old.key < new.key):
-            yield _skip(old) if old.lease else ("restore", old.key, old.value, 0)
+            row, lease = ("restore", old.key, old.value, None), old.lease
             old = await anext(wanted, None)
         elif new and (not old or new.key < old.key):
-            yield _skip(new) if new.lease else ("delete", new.key, None, new.mod_revision)
+            row, lease = ("delete", new.key, None, new), new.lease
             new = await anext(current, None)
         elif old and new:
-            if old.value != new.value or bool(old.lease) != bool(new.lease):
-                is_leased = old.lease or new.lease
-                yield _skip(new) if is_leased else ("change", new.key, old.value, new.mod_revision)
+            differs = old.value != new.value or bool(old.lease) != bool(new.lease)
+            row, lease = ("change", new.key, old.value, new) if differs else None, old.lease
             old, new = await anext(wanted, None), await anext(current, None)
-
-
-def _skip(item: Item) -> Row:
-    return "skip", item.key, None, 0
+        if row and row[0] in selection.actions and row[1] in selection:
+            yield ("skip", row[1], None, None) if lease else row
 
 
 class BackupState:
@@ -188,10 +230,10 @@ class BackupState:
         """The current keys of each doubtful partition."""
 
     async def differences(
-        self, current: AsyncIterator[Item], namespace: bytes
-    ) -> AsyncIterator[Row]:
+        self, current: AsyncIterator[Item], selection: Selection, namespace: bytes
+    ) -> AsyncIterator[Difference]:
         """Yield the rows that turn `current` into this state, except in omitted partitions."""
-        async for row in differences(self._items, current):
+        async for row in differences(self._items, current, selection):
             if self._doubtful and row[0] == "delete":
                 group = partition_of(namespace + row[1], self._header.partitions) + 1
                 if group in self._doubtful:
@@ -215,10 +257,10 @@ class BackupState:
             )
 
 
-async def read_backup(file: BinaryIO, timeline: Timeline) -> BackupState:
-    """Verify the whole backup, and return its state in the range of `timeline`."""
-    name, namespace = str(getattr(file, "name", "the backup")), timeline.caller.name_prefix
-    stem, spool = namespace + timeline.key, Spool()
+async def read_backup(file: BinaryIO, selection: Selection, namespace: bytes) -> BackupState:
+    """Verify the whole backup, and return the state of the selected keys."""
+    name = str(getattr(file, "name", "the backup"))
+    stem, spool = namespace + selection.stem, Spool()
     groups: list[list[tuple[int, int]]] = []
     try:
         reader = BackupReader(file, name)
@@ -229,7 +271,7 @@ async def read_backup(file: BinaryIO, timeline: Timeline) -> BackupState:
                 rows = [
                     (item.key[len(namespace) :], *item[1:])
                     for item in block.items()
-                    if (item.key.startswith(stem) if timeline.range_end else item.key == stem)
+                    if item.key.startswith(stem) and item.key[len(namespace) :] in selection
                 ]
                 if rows:
                     groups[-1].append(spool.add(rows))
@@ -237,10 +279,9 @@ async def read_backup(file: BinaryIO, timeline: Timeline) -> BackupState:
     except BackupError as error:
         raise InvalidRequest(str(error)) from None
     if not any(groups):
-        subject = "with the prefix " if timeline.range_end else ""
         if note := omission_note(reader.header):
             name += f", which was {note},"
-        raise KeyNotFound(f"{name} contains no key {subject}{stem!r}; check the file and the key")
+        raise KeyNotFound(f"{name} contains no key {selection}; check the file and the key")
 
     async def items() -> AsyncIterator[Item]:
         for row in heapq.merge(*map(spool.read, groups)):
