@@ -1,7 +1,8 @@
 """Parses and formats durations and the wall-clock times of revisions."""
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from time import time_ns
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND = timedelta(microseconds=1)
@@ -14,6 +15,36 @@ _UNITS = {
     **dict.fromkeys(("d", "day", "days"), 86400),
 }
 _AMOUNT = re.compile(rf"(\d+(?:\.\d+)?) *({'|'.join(_UNITS)})(?![a-z]) *")
+
+_MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_DAYS_AGO = {"today": 0, "yesterday": 1}
+_ZONE_HOURS = {
+    **dict.fromkeys(("Z", "UTC", "GMT", "WET"), 0),
+    **dict.fromkeys(("BST", "CET", "WEST"), 1),
+    **dict.fromkeys(("CEST", "EET"), 2),
+    "EEST": 3,
+    "GST": 4,
+}
+"""The zones that the dashboard shows by name. It shows the others as in GMT-5."""
+
+_ISO_DATE = r"\d{4}-\d\d-\d\d|\d{8}|\d{4}-?w\d\d-?\d"
+_DATE = rf"{_ISO_DATE}|today|yesterday|\d\d? (?:sept|{'|'.join(_MONTHS)}) \d{{4}}"
+_CLOCK = r"\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?"
+# These forms require a date. 14-05 is more likely a mistyped 14:05 than an hour with a zone.
+_SHORT_CLOCK = r"(?<=\d[t_ ])(?:\d{6}(?:[.,]\d+)?|\d{4}|\d\d(?!-))"
+_OFFSET = r"(?:utc|gmt)?([+-])(\d\d|\d(?!\d))(?::?([0-5]\d)(?::?([0-5]\d))?)?"
+_TIME = (
+    rf"(?:(?P<date>{_DATE})(?:[t_ ]|, | at ))?(?P<clock>{_CLOCK}|{_SHORT_CLOCK})"
+    r" ?(?P<zone>[a-z]{1,5}|(?:utc|gmt)?[+-][\d:]+)?"
+)
+
+
+class RelativeTime(datetime):
+    """A time that was given as an age, and therefore depends on this machine's clock."""
+
+
+class _ClockChange(ValueError):
+    """A local time is skipped or repeated by daylight saving time."""
 
 
 def parse_seconds(text: str) -> float:
@@ -40,23 +71,82 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
     >>> round((parse_time("0s ago") - parse_time("1h 30m ago")).total_seconds() / 60)
     90
     """
-    moment = value
     try:
-        if isinstance(moment, str) and re.fullmatch(f"(?:{_AMOUNT.pattern})+ago", moment):
-            moment = timedelta(seconds=parse_seconds(moment.removesuffix("ago")))
-        # ISO 8601 allows 20260301, but that may be a revision.
-        elif isinstance(moment, str) and not moment.isdigit():
-            moment = datetime.fromisoformat(moment)
+        moment = _parse(" ".join(value.lower().split())) if isinstance(value, str) else value
         if isinstance(moment, timedelta):
-            moment = datetime.now(UTC) - moment
-        if isinstance(moment, datetime):
-            return moment.astimezone()
+            moment = from_microseconds(time_ns() // 1000 - moment // MICROSECOND)
+            return RelativeTime.combine(moment.date(), moment.timetz())
+        if isinstance(moment, RelativeTime):
+            return moment
+        if moment.tzinfo is None:
+            # In a repeated hour, `datetime.now()` sets `fold`.
+            return _local_times(moment)[moment.fold]
+        return moment.astimezone()
+    except _ClockChange:
+        raise
     except (ValueError, OverflowError, OSError):
-        pass
-    raise ValueError(
-        f"{value!r} is not a time; give an age such as '10m ago', or ISO 8601 such as "
-        "2026-03-01T12:00:00Z"
-    )
+        raise ValueError(
+            f"{value!r} is not a time; give one such as '10m ago', 14:05, 'yesterday 17:00', "
+            "2026-03-01T12:00:00Z or @1772366400"
+        ) from None
+
+
+def _parse(text: str) -> datetime | timedelta:
+    if re.fullmatch(f"(?:{_AMOUNT.pattern})+ago", text):
+        return timedelta(seconds=parse_seconds(text.removesuffix("ago")))
+    if found := re.fullmatch(r"@(\d+)(?:\.(\d+))?", text):
+        return from_microseconds(int(found[1] + (found[2] or "").ljust(6, "0")[:6]))
+    # ISO 8601 allows 20260301, but that may be a revision.
+    if re.fullmatch(_ISO_DATE, text) and not text.isdigit():
+        text += " 00:00"
+    if not (found := re.fullmatch(_TIME, text)):
+        raise ValueError(text)
+    clock = time.fromisoformat(re.sub(r"^(?=\d:)", "0", found["clock"]))
+    name = found["zone"] or ""
+    zone = _zone(name)
+    moment = datetime.combine(_date(found["date"] or "today", zone), clock, zone)
+    if zone:
+        return moment
+    instants = {one for one in _local_times(moment) if name.upper() in ("", one.tzname())}
+    if not instants:
+        raise ValueError(name)
+    first, *others = sorted(instants)
+    if others:
+        raise _ClockChange(
+            f"{moment} occurs twice in the local zone, because daylight saving time ends; give "
+            f"{first.isoformat()} or {others[0].isoformat()}"
+        )
+    return first
+
+
+def _date(text: str, zone: timezone | None) -> date:
+    if text in _DAYS_AGO:
+        return datetime.now(zone).date() - timedelta(days=_DAYS_AGO[text])
+    if " " not in text:
+        return date.fromisoformat(text.upper())
+    day, month, year = text.split()
+    return date(int(year), _MONTHS.index(month[:3]) + 1, int(day))
+
+
+def _zone(name: str) -> timezone | None:
+    if found := re.fullmatch(_OFFSET, name):
+        hours, minutes, seconds = map(int, found.groups("0")[1:])
+        offset = timedelta(hours=hours, minutes=minutes, seconds=seconds)
+        return timezone(-offset if found[1] == "-" else offset)
+    if name.upper() in _ZONE_HOURS:
+        return timezone(timedelta(hours=_ZONE_HOURS[name.upper()]))
+    return None
+
+
+def _local_times(naive: datetime) -> list[datetime]:
+    """Return the first and the last instant at which the local clock shows `naive`."""
+    found = [naive.replace(fold=fold).astimezone() for fold in (0, 1)]
+    if any(one.astimezone(UTC).astimezone().replace(tzinfo=None) != naive for one in found):
+        raise _ClockChange(
+            f"{naive} does not exist in the local zone, because daylight saving time starts; give "
+            "another time, or add a zone such as +01:00"
+        )
+    return found
 
 
 def to_microseconds(moment: datetime) -> int:
