@@ -24,6 +24,7 @@ INSTALL_COMMANDS = {
     "nginx": "apt-get install nginx-light",
     "traefik": f"{CONDA} traefik",
     "vault": f"{CONDA} vault",
+    "weed": f"{CONDA} seaweedfs",
 }
 
 
