@@ -454,11 +454,23 @@ class Config:
     # State
     history_revisions_max: int = _option(
         1_000_000,
-        "Number of old revisions to keep; older ones are compacted; 0 = no limit by count.",
+        "Number of revisions beyond which history is kept only for undo; 0 = no limit by count.",
         0,
     )
     history_age_ms: int = _option(
-        3_600_000, "Age after which revisions are compacted; 0 = never.", 0
+        3_600_000, "Age after which revisions are kept only for undo; 0 = never.", 0
+    )
+    undo_age_ms: int = _option(
+        7 * 86_400_000,
+        "Age up to which revisions are kept for undo, within undo_bytes_max. The default is 0 if "
+        "history_age_ms or history_revisions_max is set.",
+        0,
+    )
+    undo_bytes_max: int = _option(
+        512 * MIB,
+        "Size of a node's history up to which revisions are kept for undo; less if the disk or the "
+        "quota is small or nearly full.",
+        0,
     )
     compaction_slice_rows: int = _option(
         1000, "Events that compaction deletes at a time; 4 KiB count as one more event.", 1

@@ -485,7 +485,7 @@ def _draw_config(generator: random.Random) -> Config:
     default = Config()
     heartbeat_ticks = generator.choice((1, 2, 2, 3))
     election_ticks_min = generator.randrange(2 * heartbeat_ticks + 2, 15)
-    return Config(
+    config = Config(
         tick_ms=generator.choice((10, 15, 15, 25)),
         heartbeat_ticks=heartbeat_ticks,
         election_ticks_min=election_ticks_min,
@@ -525,3 +525,8 @@ def _draw_config(generator: random.Random) -> Config:
         watch_silence_ms_max=1000,
         peer_outbox_bytes_max=tight(default.peer_outbox_bytes_max, (1, 2000)),
     )
+    # Not drawn, because another draw would change the run of every known seed.
+    age_ms, size = {0: (2000, 100 * KIB), 1: (default.undo_age_ms, 4 * KIB)}.get(
+        config.election_ticks_max % 5, (0, 0)
+    )
+    return replace(config, undo_age_ms=age_ms, undo_bytes_max=size)

@@ -52,6 +52,10 @@ def authorize_command(
         case "session_open" | "session_close":
             return None
         case "compact":
+            compact = submission.compact
+            # Below feature level 7, the mode is ignored and the revision would be compacted.
+            if compact.mode == compact.DELETE_HIDDEN and not compact.revision:
+                return authorize_capability(permissions, "members")
             return _write(permissions, *EVERYTHING)
         case "hash_state":
             return authorize_capability(permissions, "members")

@@ -10,6 +10,7 @@ from typing import Final
 from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, prefix_end
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.levels import UNDO_HISTORY_LEVEL
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.etcd.errors import EMPTY_KEY, EtcdError, kvorum_failure
 from kvorum_server.gateway.hold import Hold
@@ -101,6 +102,11 @@ class Keyspace:
     def level(self) -> int:
         """The cluster's feature level, as far as this node knows."""
         return self._manager.directory.level
+
+    @property
+    def can_hide(self) -> bool:
+        """Whether all nodes accept the fields for hidden revisions in a command."""
+        return self.level >= UNDO_HISTORY_LEVEL
 
     def hold_history(self) -> Hold:
         """Keep this node's replica from deleting the revisions that are compacted during a ``with``

@@ -168,12 +168,15 @@ class KvService:
     async def compact(
         self, context: Context, request: etcd.CompactionRequest
     ) -> etcd.CompactionResponse:
-        """Discard the history before a revision. With ``physical``, wait until this node has
-        deleted that history. As in etcd, only ``Defragment`` shrinks the files immediately.
+        """Hide the history before a revision. With ``physical``, delete it, and wait until this
+        node has done so. As in etcd, only ``Defragment`` shrinks the files immediately.
         """
         command = batch_of(compact=wire.Compact(revision=request.revision))
-        result = (await context.command(command)).compact
         keyspace = context.keyspace
+        if keyspace.can_hide:
+            mode = wire.Compact.HIDE_AND_DELETE if request.physical else wire.Compact.HIDE
+            command.submissions[0].compact.mode = mode
+        result = (await context.command(command)).compact
         keyspace.compacted_revision = max(keyspace.compacted_revision, request.revision)
         revisions = {keyspace.group: request.revision}
         if request.physical and (error := await self._reclaims.reclaim(revisions, rewrites=False)):

@@ -12,8 +12,16 @@ from functools import partial
 from kvorum._cluster.status import cluster_status, has_leaders
 from kvorum_proto import cluster_pb2
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.command_pb2 import Compact
 from kvorum_server.clients.reclaim_service import ReclaimService
-from kvorum_server.etcd.context import Context, EtcdMethod, minor_version, unary, unimplemented
+from kvorum_server.etcd.context import (
+    Context,
+    EtcdMethod,
+    batch_of,
+    minor_version,
+    unary,
+    unimplemented,
+)
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.snapshot import serve_snapshot
 from kvorum_server.events import TransferRequested
@@ -119,10 +127,14 @@ class MaintenanceService:
     async def _defragment(
         self, context: Context, request: etcd.DefragmentRequest
     ) -> etcd.DefragmentResponse:
-        """Serve etcd's ``Defragment`` call: free the disk space that compacted history occupies on
-        this node. The node keeps serving requests meanwhile.
-        """
-        if error := await self._reclaims.reclaim({}):
+        """Delete the hidden revisions on all nodes, and free the disk space on this node."""
+        keyspace, revisions = context.keyspace, {}
+        # As in etcd, a node without a leader can still be defragmented.
+        if keyspace.can_hide and keyspace.has_leader:
+            command = batch_of(compact=Compact(mode=Compact.DELETE_HIDDEN))
+            result = await context.command(command, is_idempotent=True)
+            revisions[keyspace.group] = result.compact.compacted_revision
+        if error := await self._reclaims.reclaim(revisions):
             raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, error))
         return etcd.DefragmentResponse(header=context.header())
 

@@ -288,7 +288,7 @@ async def _read_key(context: Context, request: etcd.RangeRequest, key: bytes) ->
     query, keyspace, exchange = wire.Query(), context.keyspace, context.exchange
     query.get.key = key
     if request.revision > 0:
-        query.get.revision = request.revision
+        query.get.revision, query.get.rejects_hidden = request.revision, True
     while True:
         found, response = (await _read(context, request, query)).get, etcd.RangeResponse()
         keyspace.fill_header(response.header, found.revision)
@@ -312,7 +312,7 @@ def _range_query(span: Span, selection: Selection | None) -> wire.Query:
     wanted = query.range
     wanted.key, wanted.range_end = span.start, span.end
     if span.revision:
-        wanted.revision = span.revision
+        wanted.revision, wanted.rejects_hidden = span.revision, True
     if selection is None:
         wanted.count_only = True
     else:

@@ -120,6 +120,7 @@ def _fill_range(query: wire.Range, request: etcd.RangeRequest, keyspace: Keyspac
     if request.revision > 0:
         # A txn cannot read a past range. It only validates the revision; the read follows later.
         query.key, query.revision, query.count_only = key, request.revision, True
+        query.rejects_hidden = keyspace.can_hide
         return
     # A single key that does not fit into the result would reject the txn. A range is truncated.
     query.key, query.range_end = key, end or key + b"\x00"

@@ -40,6 +40,7 @@ from kvorum_proto.levels import (
     RESERVATION_LEVEL,
     SWEEP_BUDGET_LEVEL,
     SWEEP_LEVEL,
+    UNDO_HISTORY_LEVEL,
     USER_LIMITS_LEVEL,
     USERS_LEVEL,
 )
@@ -78,6 +79,7 @@ from kvorum_server.kv.versions.compaction import Cleaner, Retention
 from kvorum_server.kv.versions.history import History
 from kvorum_server.kv.versions.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.versions.scan import Budget
+from kvorum_server.kv.versions.undo_history import UndoHistory
 from kvorum_server.kv.watches.changes import Changes
 from kvorum_server.state_machine import (
     HASH_FORMAT,
@@ -98,6 +100,9 @@ NO_COMMAND = Rejection(
     legacy_message="the submission has no command that a partition knows",
 )
 NO_LIMITS = UserLimits()
+
+RECENT_DELETE_BYTES = 256
+"""The memory for recent deletes per row of ``scan_slice_rows``. A scan reads them in one step."""
 
 
 class KvMachine:
@@ -138,6 +143,7 @@ class KvMachine:
         "effort",
         "hash_due",
         "pacing",
+        "undo_history",
         "unfinished",
     )
 
@@ -160,14 +166,8 @@ class KvMachine:
         self._format = meta.format
         self._leases = LeaseTable(space, overlay, config, meta.format)
         cache = RowCache(config.row_cache_bytes) if cache is None else cache
-        self._versions = Versions(
-            space,
-            overlay,
-            self._leases,
-            revision=meta.revision,
-            compacted_revision=meta.compacted_revision,
-            cache=cache,
-        )
+        self._versions = _load_versions(space, overlay, self._leases, meta, cache, config)
+        self.undo_history = UndoHistory(self._versions, overlay, config)
         self._prefetcher = Prefetcher(group, self._versions, overlay, cache, self._leases, config)
         history, engine = History(space), overlay.engine
         self.changes = Changes(self._versions, history, engine)
@@ -296,6 +296,7 @@ class KvMachine:
         results: list[bytes] = []
         self.hash_due = False
         self._leases.indexes_ttls |= entry.level >= EXPIRING_KEYS_LEVEL
+        self._versions.timeline.records_sizes |= entry.level >= UNDO_HISTORY_LEVEL
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
                 submissions = commands_in(entry.payload)
@@ -495,16 +496,22 @@ class KvMachine:
         return result.SerializeToString()
 
     def _compact(self, compact: Compact) -> bytes:
-        """Mark the key history before ``compact.revision`` as compacted, so that it can no longer
-        be read. ``compaction.Cleaner`` deletes it from storage later.
-        """
-        versions, revision = self._versions, compact.revision
-        if revision <= versions.compacted_revision:
-            raise compacted(versions, revision)
-        check_revision(versions, revision)
-        versions.compacted_revision = revision
-        result = Result()
+        """Hide or compact old revisions. ``Cleaner`` deletes compacted rows later."""
+        versions, revision, result = self._versions, compact.revision, Result()
+        mode = compact.mode if versions.timeline.records_sizes else Compact.DELETE
         result.compact.revision = versions.revision
+        if mode == Compact.DELETE_HIDDEN:
+            versions.compacted_revision = versions.visible_revision
+            result.compact.compacted_revision = versions.compacted_revision
+            return result.SerializeToString()
+        last = versions.compacted_revision if mode == Compact.DELETE else versions.visible_revision
+        if revision <= last:
+            raise compacted(revision, last)
+        check_revision(versions, revision)
+        if mode == Compact.HIDE:
+            versions.hide(revision)
+        else:
+            versions.compacted_revision = revision
         return result.SerializeToString()
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
@@ -610,10 +617,13 @@ class KvMachine:
     def maintenance(self, log_time: int) -> list[Submission]:
         """Return the due commands for compaction, lease expiry and transaction record cleanup."""
         versions, due = self._versions, []
-        revision = self._retention.due(log_time, versions.revision, versions.compacted_revision)
+        revision = versions.visible_revision
+        revision = self._retention.due(log_time, versions.revision, revision) or revision
+        if revision > versions.compacted_revision:
+            revision = self.undo_history.limit(revision, log_time)
         if self.pacing.revision > versions.compacted_revision:
             revision = versions.revision
-        if revision is not None:
+        if revision > versions.compacted_revision:
             due.append(Submission(compact=Compact(revision=revision)))
         if self.unfinished:
             self._leases.stalled_until = log_time
@@ -716,3 +726,19 @@ class KvMachine:
             self._versions.compacted_revision,
             self._format,
         )
+
+
+def _load_versions(
+    space: int, overlay: Overlay, leases: LeaseTable, meta: MetaRow, cache: RowCache, config: Config
+) -> Versions:
+    versions = Versions(
+        space,
+        overlay,
+        leases,
+        revision=meta.revision,
+        compacted_revision=meta.compacted_revision,
+        cache=cache,
+        recent_deletes_bytes=config.scan_slice_rows * RECENT_DELETE_BYTES,
+    )
+    versions.timeline.records_sizes = meta.format >= rows_format(UNDO_HISTORY_LEVEL)
+    return versions

@@ -199,7 +199,7 @@ class Queries:
         if self._tokens is not None:
             check_token(key, self._tokens)
         if get.revision:
-            check_revision(self._versions, get.revision)
+            check_revision(self._versions, get.revision, get.rejects_hidden)
             version = self._history.version_at(self._engine, key, get.revision)
         else:
             version = self._versions.get(key)
@@ -220,12 +220,12 @@ class Queries:
             query.includes_compacted
             and self._cleaner.intact_revision <= query.revision <= versions.revision
         ):
-            check_revision(versions, query.revision)
+            check_revision(versions, query.revision, query.rejects_hidden)
         is_current = not query.revision
         snapshot = self._engine.snapshot()
         if query.revision == versions.revision:
             query = _without_revision(query)  # the current rows are faster to read
-        rows = range_rows(snapshot, self._history, query)
+        rows = range_rows(snapshot, self._history, versions.recent_deletes, query)
         budget, values = Budget(self._config), versions.values(snapshot)
         page = Page(
             query, versions.revision, Result(), budget, values, etcd_layout=query.etcd_layout

@@ -18,6 +18,7 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
     decided   not_after, transaction  -> outcome, stamp, primary, groups that have not finished
     meta      ""                      -> MetaRow
     meta      "cleared"               -> cleanup cursor
+    meta      "hidden"                -> revision (see ``undo_history``)
     meta      "limits"                -> StoredLimits
     meta      "sweep"                 -> CommandBatch with the rest of a large delete
 

@@ -1,4 +1,4 @@
-"""The policy for a node's disk space: reserve, quota, log retention, cleanup and delete pacing.
+"""The policy for a node's disk space: reserve, quota, retention, cleanup and delete pacing.
 
 ``DiskSpace`` takes one measurement per tick and publishes it as an immutable ``SpaceStatus``.
 ``kv/commands/space_admission.py`` decides which commands may run when space is short, and
@@ -39,6 +39,14 @@ GARBAGE_BYTES_MIN = 8 * MIB
 GARBAGE_DIVISOR = 4
 """The files are rewritten if this part of them is garbage, which bounds the cost per freed byte."""
 
+UNDO_VOLUME_PERCENT = 5
+UNDO_QUOTA_PERCENT = 10
+UNDO_END_PERCENT = 80
+"""The use of the quota at which the undo budget reaches 0, well before writes are rejected."""
+
+SHARE_MS = 250
+"""The minimum interval between two divisions of the undo budget."""
+
 
 class DiskSpace:
     """Measures the space of one node, and deletes the compacted history of its `replicas`."""
@@ -61,7 +69,7 @@ class DiskSpace:
         """An estimate of the deleted history and replicas that the engine's files still hold."""
         self._is_clean = True
         self._last_group: GroupId = 0
-        self._next_flush_at = 0
+        self._next_flush_at = self._next_share_at = 0
 
     @property
     def is_over_quota(self) -> bool:
@@ -82,7 +90,31 @@ class DiskSpace:
             retains_too_much=tick.retained_bytes > retention_bytes,
             engine_is_behind=tick.engine_is_behind,
         )
+        if now >= self._next_share_at:
+            self._next_share_at = now + SHARE_MS
+            self._share_undo_budget(self._undo_budget(tick.volume_bytes))
         return self.status
+
+    def _undo_budget(self, volume_bytes: int) -> int:
+        spare_bytes = self.status.free_bytes - self.status.resume_bytes
+        limits = [self._config.undo_bytes_max, spare_bytes // 2]
+        if volume_bytes:
+            limits.append(volume_bytes * UNDO_VOLUME_PERCENT // 100)
+        if quota := self._config.storage_quota_bytes:
+            limits.append(quota * UNDO_QUOTA_PERCENT // 100)
+            limits.append(quota * UNDO_END_PERCENT // 100 - self.engine.data_size().file_bytes)
+        return max(0, min(limits))
+
+    def _share_undo_budget(self, budget_bytes: int) -> None:
+        """Give each partition an equal share, plus a share of what smaller histories leave."""
+        histories = [
+            (replica.machine.undo_history, replica)
+            for replica in self.replicas.values()
+            if isinstance(replica.machine, KvMachine) and not replica.consensus.rebuilding
+        ]
+        share = fair_share(budget_bytes, [history.size_bytes() for history, _ in histories])
+        for history, replica in histories:
+            history.budget_bytes = 0 if replica.quorum_is_full() else share
 
     def _check_quota(self, now: int) -> str | None:
         quota = self._config.storage_quota_bytes
@@ -154,3 +186,16 @@ class DiskSpace:
     def forget_garbage(self) -> None:
         """Reset the estimate, because the files are about to be rewritten."""
         self.garbage_bytes = 0
+
+
+def fair_share(budget: int, sizes: list[int]) -> int:
+    """Return a limit for each of `sizes` that keeps their sum within `budget`.
+
+    >>> fair_share(90, [50, 50, 50]), fair_share(90, [10, 99, 99]), fair_share(90, [0, 5, 20])
+    (30, 40, 85)
+    """
+    count = len(sizes)
+    for size in sorted(sizes)[:-1]:
+        if size * count <= budget:
+            budget, count = budget - size, count - 1
+    return budget // max(1, count)

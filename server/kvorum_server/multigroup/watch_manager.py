@@ -202,10 +202,10 @@ class WatchManager:
                 previous=created.previous,
                 without_puts=created.without_puts,
                 without_deletes=created.without_deletes,
+                includes_compacted=created.includes_compacted,
             ),
             position=position,
             began_at=now,
-            includes_compacted=created.includes_compacted,
         )
         watches.begin(watch)
         watcher.watches[created.watch] = created.group, watch
@@ -353,7 +353,7 @@ class WatchManager:
     def _advance(
         self, group: GroupId, watches: GroupWatches, changes: Changes, outbox: Outbox
     ) -> None:
-        oldest = changes.oldest_revision
+        oldest = changes.visible_revision
         for watch in watches.too_old(changes):
             available = watch.oldest_revision(changes)
             error = _error(
@@ -369,7 +369,7 @@ class WatchManager:
             if self._watchers[watch.connection].reports_progress:
                 self._due_progress[watch.connection, group] = True
         changes.listen()
-        if changes.oldest_revision > oldest:
+        if changes.visible_revision > oldest:
             # The last events of an idle watch may now be compacted. Send progress, so that its
             # client does not request them again when it resumes on another node.
             self._progress_due_at = 0

@@ -27,6 +27,9 @@ ROWS_FORMAT: Final = 4
 SWEEP: Final = b"sweep"
 """The key suffix of the row that lists the rest of a large delete (``kv/commands/sweep.py``)."""
 
+HIDDEN: Final = b"hidden"
+"""The key suffix of the row with the revision of the last compaction through etcd's API."""
+
 CLEARED: Final = b"cleared"
 """The key suffix of the cleanup cursor. Each replica deletes compacted history at its own pace, so
 the state hash omits this row.

@@ -34,7 +34,7 @@ KEPT = frozenset(
         # Caches and samples of a limited size.
         "Access._compiled Auditor._recent Changes._marks ClientStreams._callers",
         "ClientStreams._disconnected Counts LogTimings Marks Retention RowCache TickClock",
-        "LockQueue",
+        "LockQueue RecentDeletes UndoHistory._oldest",
         # The data of the last entry or command.
         "LeaseTable._undo_keys Timeline._authors Versions._chunks",
     )

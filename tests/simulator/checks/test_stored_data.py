@@ -17,7 +17,13 @@ from tests.simulator.scenarios.scripted_cluster import CONFIG, KEYS, ScriptedClu
 def test_states_with_leases_and_large_values_are_accepted(level: int) -> None:
     scripted = ScriptedCluster(
         nodes=1,
-        config=replace(CONFIG, initial_level=level, lease_ttl_ms_min=1, history_revisions_max=10),
+        config=replace(
+            CONFIG,
+            initial_level=level,
+            lease_ttl_ms_min=1,
+            history_revisions_max=10,
+            undo_bytes_max=2000,
+        ),
         keys=6,
         leases=0.6,
         value_bytes=LARGE_VALUE_BYTES,

@@ -6,7 +6,15 @@ leases and transactions in the leader's storage engine. They do not trust the in
 with which the leader schedules this work.
 """
 
-from kvorum_server.kv.rows import DECIDED_KEY, DECIDED_ROW, LEASE_ROW
+from kvorum_server.kv.rows import (
+    DECIDED_KEY,
+    DECIDED_ROW,
+    EVENT_KEY,
+    EVENT_ROW,
+    HAS_TRAILER,
+    LEASE_ROW,
+    events_end,
+)
 from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
 from kvorum_server.kv.versions.compaction import SLACK
 from kvorum_server.storage.rows import Table, table_end, table_prefix
@@ -36,7 +44,7 @@ class UpkeepCheck:
                 if replica is not None and replica.is_leader:
                     self._check_leases(node, replica)
                     self._check_transaction_records(node, replica)
-                    self._check_compaction(replica)
+                    self._check_compaction(node, replica)
                     self._check_comparison(replica)
 
     def _require_on_time(self, replica, what, due_at):
@@ -62,13 +70,25 @@ class UpkeepCheck:
                 due_at = max(not_after + kept_ms, decided_at)
                 self._require_on_time(replica, "deleting a transaction record", due_at)
 
-    def _check_compaction(self, replica):
+    def _check_compaction(self, node, replica):
         status, kept = replica.machine.status(), self._config.history_revisions_max
         compacted, due_at = self._compaction_due.get(replica.group, (None, 0))
         if compacted == status.compacted_revision:
             self._require_on_time(replica, "compaction", due_at)
-        elif status.revision - status.compacted_revision > kept + kept // SLACK:
+        elif status.revision - status.compacted_revision > kept + kept // SLACK and (
+            self._exceeds_undo_limits(node, replica, status.compacted_revision)
+        ):
             self._compaction_due[replica.group] = (status.compacted_revision, replica.log_time)
+
+    def _exceeds_undo_limits(self, node, replica, compacted):
+        """Measure the stored events, independently of the sizes that the replica records."""
+        rows = _rows(node, replica, Table.EVENT)
+        kept = [row for key, row in rows if EVENT_KEY.unpack(key)[0] > compacted]
+        age_ms = replica.log_time - EVENT_ROW.unpack_from(kept[0])[0] % HAS_TRAILER
+        return (
+            sum(map(events_end, kept)) > self._config.undo_bytes_max
+            or age_ms >= self._config.undo_age_ms * 1.1
+        )
 
     def _check_comparison(self, replica):
         round_of = (replica.replica, replica.state_check.agreed_at)

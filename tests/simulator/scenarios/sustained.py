@@ -32,6 +32,7 @@ in flight.
 
 CONFIG = Config(
     history_revisions_max=50,
+    undo_bytes_max=20_000,
     state_hash_interval_ms=2000,
     transaction_outcome_retention_ms=500,
     preferred_leader_wait_ms=3_600_000,

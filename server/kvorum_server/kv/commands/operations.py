@@ -322,7 +322,7 @@ class Operations:
                     legacy_message="a transaction reads the past key by key; read the range with "
                     "a query",
                 )
-            check_revision(versions, query.revision)
+            check_revision(versions, query.revision, query.rejects_hidden)
         elif self._locks.held:
             self._locks.check_read_range(query.key, query.range_end)
         page = Page(query, versions.revision_so_far, result, budget, versions.values(self._overlay))
@@ -340,7 +340,7 @@ class Operations:
         page.finish()
 
 
-def check_revision(versions: Versions, revision: int) -> None:
+def check_revision(versions: Versions, revision: int, rejects_hidden: bool = False) -> None:
     """Raise Rejection if `revision` is negative, in the future or compacted."""
     if revision < 0:
         raise Rejection(
@@ -354,13 +354,14 @@ def check_revision(versions: Versions, revision: int) -> None:
             f"revision {revision} is in the future; the current revision is {versions.revision}",
             legacy_message=f"revision {revision} is ahead of {versions.revision}",
         )
-    if revision < versions.compacted_revision:
-        raise compacted(versions, revision)
+    oldest = versions.visible_revision if rejects_hidden else versions.compacted_revision
+    if revision < oldest:
+        raise compacted(revision, oldest)
 
 
-def compacted(versions: Versions, revision: int) -> Rejection:
+def compacted(revision: int, compacted_revision: int) -> Rejection:
     """Return the Rejection for a compacted `revision`, with the oldest available revision."""
-    oldest = max(versions.compacted_revision, FIRST_REVISION)
+    oldest = max(compacted_revision, FIRST_REVISION)
     return Rejection(
         ErrorCode.COMPACTED,
         f"revision {revision} was compacted; the oldest is {oldest}",

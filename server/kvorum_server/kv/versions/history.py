@@ -18,6 +18,7 @@ from kvorum_server.kv.rows import (
     EVENT_KEY,
     POINTER,
     REVISION,
+    SUMMARY,
     HistoryKind,
     mod_revision,
 )
@@ -140,6 +141,43 @@ class History:
                         yield from repeat(None, POINTER_ROWS)
                     found = self._resolve(view, escaped, *newest, None)
             yield None if found is None else (self._current_prefix + escaped, found)
+
+    def recent_versions_at(
+        self, view: RowSource, query: Range, tombstone_keys: list[bytes]
+    ) -> Iterator[tuple[bytes, bytes] | None]:
+        """Like ``versions_at``, given the range's deletes after ``query.revision``. Only the keys
+        that have changed since then are looked up in the history table.
+        """
+        revision: int = query.revision
+        reverse: bool = query.reverse
+        keys = {self._current_prefix + key[PREFIX_BYTES : -REVISION.size] for key in tombstone_keys}
+        deleted = sorted(keys, reverse=not reverse)
+        for row in current_rows(view, self.space, query):
+            key, version = row
+            while deleted and (deleted[-1] >= key if reverse else deleted[-1] <= key):
+                if (other := deleted.pop()) != key:
+                    yield from self._past_row(view, other, revision)
+            if mod_revision(version) <= revision:
+                yield row
+                continue
+            yield from _skipped(version)
+            existed = SUMMARY.unpack_from(version)[0] <= revision
+            if existed and query.count_only:
+                yield key, b""
+            elif existed or key in keys:
+                yield from self._past_row(view, key, revision)
+        while deleted:
+            yield from self._past_row(view, deleted.pop(), revision)
+
+    def _past_row(
+        self, view: RowSource, row_key: bytes, revision: int
+    ) -> Iterator[tuple[bytes, bytes] | None]:
+        yield from repeat(None, POINTER_ROWS)
+        escaped = row_key[PREFIX_BYTES:]
+        newest = self._newest(view, escaped, revision)
+        version = None if newest is None else self._resolve(view, escaped, *newest, None)
+        if version is not None:
+            yield row_key, version
 
     def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
         """Look up a key's newest past version at or below `revision`. Return its storage row as

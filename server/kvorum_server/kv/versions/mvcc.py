@@ -44,10 +44,12 @@ from kvorum_server.kv.versions.large_values import (
     value_row_key,
     with_value,
 )
-from kvorum_server.kv.versions.timeline import Timeline
+from kvorum_server.kv.versions.recent_deletes import RecentDeletes
+from kvorum_server.kv.versions.timeline import Timeline, trailer_of
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
+    HIDDEN,
     PREFIX_BYTES,
     DamagedRows,
     Table,
@@ -64,6 +66,9 @@ FIRST_REVISION: Final = 1
 
 DELETION_BYTES: Final = 128
 """The approximate size of the event and two history rows of a delete, without key and value."""
+
+ENTRY_BYTES: Final = 56
+"""The approximate size of an event row's key, header and trailer."""
 
 
 class Versions:
@@ -88,8 +93,10 @@ class Versions:
         "_changed",
         "_chunks",
         "_current_prefix",
+        "_entry_bytes",
         "_event_prefix",
         "_first_chunk",
+        "_hidden_revision",
         "_history_prefix",
         "_leases",
         "_level",
@@ -102,6 +109,7 @@ class Versions:
         "counts",
         "deletion_bytes",
         "recent",
+        "recent_deletes",
         "replaced",
         "revision",
         "space",
@@ -118,11 +126,16 @@ class Versions:
         revision: int,
         compacted_revision: int,
         cache: RowCache | None = None,
+        recent_deletes_bytes: int = 0,
     ) -> None:
         assert revision >= FIRST_REVISION, "revisions start at 1"
         self.space = space
         self.revision = revision
         self.compacted_revision = compacted_revision
+        hidden = overlay.get(table_prefix(space, Table.META) + HIDDEN) or b""
+        self._hidden_revision = int.from_bytes(hidden, "big")
+        self.recent_deletes = RecentDeletes(revision, recent_deletes_bytes)
+        self._entry_bytes = ENTRY_BYTES
         self._overlay = overlay
         self._leases = leases
         self._cache = RowCache(0) if cache is None else cache
@@ -137,7 +150,7 @@ class Versions:
         self._first_chunk = 0
         self._offset = EVENT_ROW.size
         self._undo: list[tuple[bytes, bytes | None]] | None = None
-        self._savepoint = (0, 0, 0)
+        self._savepoint = (0, 0, 0, 0)
         self.counts = Counts()
         self.superseded_bytes = 0
         """The stored size of the versions overwritten or deleted since this object was created."""
@@ -152,6 +165,16 @@ class Versions:
         It maps (key in its storage encoding, revision of the change) to the old value and its
         metadata.
         """
+
+    @property
+    def visible_revision(self) -> int:
+        """The compacted revision as etcd's API reports it."""
+        return max(self.compacted_revision, self._hidden_revision)
+
+    def hide(self, revision: int) -> None:
+        """Hide the revisions below `revision` from etcd's API."""
+        self._hidden_revision = revision
+        self._overlay.put(table_prefix(self.space, Table.META) + HIDDEN, REVISION.pack(revision))
 
     # --- Entries and transactions ---
 
@@ -171,7 +194,7 @@ class Versions:
         assert self._undo is None, "a transaction is still open"
         if not self._chunks[0]:
             return
-        trailer = self.timeline.finish_entry(self.revision)
+        trailer = self.timeline.finish_entry(self.revision, self._entry_bytes)
         head = EVENT_ROW.pack(self._stamp + HAS_TRAILER if trailer else self._stamp)
         self._write_events(head, trailer)
 
@@ -182,7 +205,7 @@ class Versions:
         if self.recent is not None:
             self.recent += self._chunks
         self._chunks, self._first_chunk = [[]], 0
-        self._offset = EVENT_ROW.size
+        self._offset, self._entry_bytes = EVENT_ROW.size, ENTRY_BYTES
 
     def extend_entry(self, write: Callable[[], int]) -> int:
         """Call `write`, append its events to those of the last entry, and return its result."""
@@ -191,7 +214,10 @@ class Versions:
         key, row = next(self._overlay.scan(start, end, reverse=True))
         self._first_chunk = EVENT_KEY.unpack_from(key, PREFIX_BYTES)[1] + 1
         result = write()
-        self._write_events(row[: EVENT_ROW.size], row[events_end(row) :])
+        trailer = row[events_end(row) :]
+        if trailer:
+            trailer = self.timeline.extend_entry(trailer_of(row), self.revision, self._entry_bytes)
+        self._write_events(row[: EVENT_ROW.size], trailer)
         return result
 
     def reopen(self) -> None:
@@ -240,7 +266,12 @@ class Versions:
         assert not self._changed, "a transaction must start a new command"
         self._leases.begin_transaction()
         self._undo = []
-        self._savepoint = (len(self._chunks), len(self._chunks[-1]), self._offset)
+        self._savepoint = (
+            len(self._chunks),
+            len(self._chunks[-1]),
+            self._offset,
+            self._entry_bytes,
+        )
 
     def roll_back(self) -> None:
         """Undo all writes since ``begin_transaction``."""
@@ -253,7 +284,7 @@ class Versions:
             else:
                 self._overlay.put(key, row)
             self._cache.forget(key)
-        chunks, parts, self._offset = self._savepoint
+        chunks, parts, self._offset, self._entry_bytes = self._savepoint
         del self._chunks[chunks:]
         del self._chunks[-1][parts:]
         self._leases.roll_back()
@@ -364,6 +395,8 @@ class Versions:
         self._cache.put(current, None)
         self._set_current(current, old, None)
         self._write(tombstone, None, TOMBSTONE)
+        self._entry_bytes += len(tombstone)
+        self.recent_deletes.add(tombstone)
         return True
 
     def _set_current(self, row_key: bytes, old: bytes | None, version: bytes | None) -> None:
@@ -424,6 +457,7 @@ class Versions:
         version = head + value
         parts += (EVENT.pack(previous, len(key), len(version)), key, version)
         self._offset += size
+        self._entry_bytes += size
         self._changed = True
         return version
 
@@ -437,6 +471,7 @@ class Versions:
             self.replaced[escaped, revision] = old
         if chunk == REFERENCE_CHUNK:
             old = old[:REFERENCE_BYTES]  # results must not depend on whether the value is cached
+            self._entry_bytes += offset + len(escaped)  # the value's row becomes history
         self.superseded_bytes += len(old)
         # The old version moves from the table of current values to the history table. The caller
         # overwrites or deletes the key's current row, so a version is never in both tables.
@@ -446,9 +481,11 @@ class Versions:
         # If `mod` is already compacted, store a copy now. Do not check whether the event still
         # exists: each replica deletes events at its own pace.
         if mod <= self.compacted_revision or chunk == REFERENCE_CHUNK:
-            self._write(row_key, None, INLINE + old)
+            row = INLINE + old
         else:
-            self._write(row_key, None, POINTER.pack(HistoryKind.POINTER, revision, chunk, offset))
+            row = POINTER.pack(HistoryKind.POINTER, revision, chunk, offset)
+        self._write(row_key, None, row)
+        self._entry_bytes += len(row_key) + len(row)
         return old
 
 

@@ -18,8 +18,9 @@ from kvorum_server.config import Config
 from kvorum_server.kv.versions.history import History, current_rows
 from kvorum_server.kv.versions.large_values import Values
 from kvorum_server.kv.versions.mvcc import fill_item
+from kvorum_server.kv.versions.recent_deletes import RecentDeletes
 from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
-from kvorum_server.storage.rows import PREFIX_BYTES, unescape
+from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 
 Rows = Iterator[tuple[bytes, bytes] | None]
@@ -37,11 +38,15 @@ MARK_KEYS: Final = 256
 COUNTS_MAX: Final = 8
 
 
-def range_rows(view: RowSource, history: History, query: Range) -> Rows:
+def range_rows(view: RowSource, history: History, deletes: RecentDeletes, query: Range) -> Rows:
     """Return the rows in the range of `query` at ``query.revision``, or now if that is 0."""
-    if query.revision:
+    if not query.revision:
+        return current_rows(view, history.space, query)
+    start, end = table_range(history.space, Table.HISTORY, query.key, query.range_end)
+    deleted = deletes.after(query.revision, start, end)
+    if deleted is None:
         return history.versions_at(view, query)
-    return current_rows(view, history.space, query)
+    return history.recent_versions_at(view, query, deleted)
 
 
 class Marks:

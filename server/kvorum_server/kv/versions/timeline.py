@@ -5,6 +5,8 @@ then ends with an ``EventTrailer``. Only ``timeline_queries`` uses these times.
 
 Clocks can be wrong, so the times may decrease. A *run* is a sequence of revisions whose times do
 not. Each trailer names the first revision of its run, so a time can be found by binary search.
+
+From level 7, every entry has a trailer, which also records sizes for ``undo_history``.
 """
 
 import struct
@@ -48,10 +50,12 @@ class Timeline:
         "_first_revision",
         "_last",
         "_last_revision",
+        "_total_bytes",
         "_user",
         "_user_author",
         "_view",
         "author",
+        "records_sizes",
         "time_us",
     )
 
@@ -62,6 +66,8 @@ class Timeline:
         self._first_revision = 0
         self._last = EventTrailer()
         self._last_revision = 0
+        self._total_bytes = 0
+        self.records_sizes = False
         self._user = 0
         self._user_author: Author = NO_AUTHOR
         self.time_us = 0
@@ -79,10 +85,24 @@ class Timeline:
         if revision == compacted:
             # The result must not depend on compacted rows.
             self._last, self._last_revision = EventTrailer(), revision
-        elif has_time and revision != self._last_revision:
-            row = self._view.get(self._event_prefix + EVENT_KEY.pack(revision, 0))
-            self._last = EventTrailer() if row is None else trailer_of(row)
+            self._total_bytes = 0
+        elif has_time or self.records_sizes:
+            self._load(revision)
+
+    def _load(self, revision: int) -> None:
+        if revision != self._last_revision:
+            start = self._event_prefix + EVENT_KEY.pack(revision, 0)
+            end = self._event_prefix + EVENT_KEY.pack(revision + 1, 0)
+            found = next(self._view.scan(start, end, reverse=True), None)
+            self._last = EventTrailer() if found is None else trailer_of(found[1])
             self._last_revision = revision
+            self._total_bytes = self._last.earlier_bytes + self._last.entry_bytes
+
+    def total_bytes(self, revision: int) -> int:
+        """Return the running total of the history's size at the current `revision`."""
+        if self.records_sizes:
+            self._load(revision)
+        return self._total_bytes
 
     def begin_command(self, arm: str, user: int, submission: Submission) -> None:
         """Set `author` for a command of the type `arm` from the user with the number `user`."""
@@ -100,19 +120,27 @@ class Timeline:
         if self.author is not (self._authors[-1][1] if self._authors else NO_AUTHOR):
             self._authors.append((revision, self.author))
 
-    def finish_entry(self, revision: int) -> bytes:
+    def finish_entry(self, revision: int, size_bytes: int) -> bytes:
         """Return the end of each event row of the entry, whose last revision is `revision`."""
-        if not self.time_us:
+        if not self.time_us and not self.records_sizes:
             return b""
         last, trailer = self._last, EventTrailer()
         last_us: int = last.time_us
-        if last_us and self.time_us >= last_us - STEP_US_MAX:
+        if last_us and self.time_us and self.time_us >= last_us - STEP_US_MAX:
             trailer.time_us, trailer.run_start = max(self.time_us, last_us), last.run_start
         else:
             trailer.time_us, trailer.run_start = self.time_us, self._first_revision
         for first, author in self._authors:
             trailer.revisions.append(first)
             trailer.authors.append(author)
+        trailer.earlier_bytes = self._total_bytes
+        return self.extend_entry(trailer, revision, size_bytes)
+
+    def extend_entry(self, trailer: EventTrailer, revision: int, size_bytes: int) -> bytes:
+        """Add `size_bytes` to the last entry's `trailer`, and return the end of its next rows."""
+        if self.records_sizes:
+            trailer.entry_bytes += size_bytes
+            self._total_bytes = trailer.earlier_bytes + trailer.entry_bytes
         self._last, self._last_revision = trailer, revision
         encoded = trailer.SerializeToString(deterministic=True)
         return encoded + TRAILER_LENGTH.pack(len(encoded))

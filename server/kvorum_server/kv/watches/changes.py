@@ -45,6 +45,7 @@ class Changes:
         "_versions",
         "oldest_revision",
         "values",
+        "visible_revision",
     )
 
     def __init__(self, versions: Versions, history: History, engine: Engine) -> None:
@@ -63,6 +64,8 @@ class Changes:
 
         By default, a watch fails if it needs events from before this revision.
         """
+        self.visible_revision = versions.visible_revision
+        """The last compacted or hidden revision, as of the same call."""
 
     @property
     def next_position(self) -> Position:
@@ -70,16 +73,15 @@ class Changes:
         return self._versions.revision + 1, 0
 
     def oldest_stored_revision(self) -> int:
-        """Return the first revision whose watch events are all still stored.
+        """Return the first revision whose watch events are all stored and not hidden.
 
         This is normally the revision of the last compaction, because compaction keeps the events of
         that revision. A watch with the option ``includes_compacted`` may start there.
         """
         cursor = self._engine.get(table_prefix(self._versions.space, Table.META) + CLEARED)
         last_deleted: int = EVENT_KEY.unpack_from(cursor)[0] if cursor else 0
-        # `oldest_revision - 1` is the compacted revision. Releases up to 0.2.0 also deleted the
-        # events of that revision, in which case `last_deleted + 1` is higher.
-        return max(self.oldest_revision - 1, last_deleted + 1)
+        # Releases up to 0.2.0 also deleted the events of the compacted revision.
+        return max(self.visible_revision, last_deleted + 1)
 
     def listen(self) -> None:
         """Reset the in-memory buffer of recent watch events to empty, and collect new events in it
@@ -96,6 +98,7 @@ class Changes:
         # the same batch of log entries could fail a watch that was up to date. The delay is safe,
         # because compacted data is not deleted until a later iteration of the node's main loop.
         self.oldest_revision = self._versions.compacted_revision + 1
+        self.visible_revision = self._versions.visible_revision
 
     def ignore(self) -> None:
         """Stop buffering recent watch events in memory, until the next :meth:`listen`."""

@@ -47,6 +47,10 @@ class WatchFilter:
     previous: bool = False
     without_puts: bool = False
     without_deletes: bool = False
+    includes_compacted: bool = False
+    """Whether etcd's rules apply: hidden revisions count as compacted, and the watch may start at
+    the compacted revision itself, whose events have no previous values.
+    """
 
 
 @dataclass(slots=True, eq=False)
@@ -65,17 +69,12 @@ class GroupWatch:
     within the revision). It is (0, 0) if the client gave a start revision.
     """
     watch_group: "WatchGroup | None" = None
-    includes_compacted: bool = False
-    """Whether the watch may start at revision N after the history was compacted at revision N.
-
-    Compaction keeps the events of that revision, but not the previous values of their keys.
-    """
 
     def oldest_revision(self, changes: Changes) -> int:
         """Return the oldest revision at which this watch may start or resume, given what compaction
         has left of the event history `changes`.
         """
-        if self.includes_compacted:
+        if self.watch_filter.includes_compacted:
             return changes.oldest_stored_revision()
         return changes.oldest_revision
 
@@ -161,17 +160,20 @@ class WatchGroup:
             watch_filter = subscribers.watch_filter
             if watch_filter.without_deletes if deletes else watch_filter.without_puts:
                 continue
-            encoded = encodings.get(watch_filter.previous)
+            has_previous = watch_filter.previous and not (
+                watch_filter.includes_compacted and change[0][0] <= changes.visible_revision
+            )
+            encoded = encodings.get(has_previous)
             if encoded is None:
                 event = WatchEvent()
                 reads = changes.values.reads
                 version = changes.complete(key, version)
                 effort += (changes.values.reads - reads) * READ_EFFORT
                 fill_item(event.item, key, version)
-                old = changes.before(change) if watch_filter.previous else None
+                old = changes.before(change) if has_previous else None
                 if old is not None:
                     fill_item(event.previous, key, old)
-                encoded = encodings[watch_filter.previous] = event.SerializeToString()
+                encoded = encodings[has_previous] = event.SerializeToString()
             if not subscribers.queued:
                 self._queued.append(subscribers)
             subscribers.queued.append(encoded)
@@ -276,7 +278,7 @@ class GroupWatches:
         them.
         """
         ended: list[GroupWatch] = []
-        count = bisect_left(self._positions, (changes.oldest_revision, 0))
+        count = bisect_left(self._positions, (changes.visible_revision + 1, 0))
         for position in self._positions[:count]:
             for watch in self._watch_groups[position].watches():
                 if position[0] < watch.oldest_revision(changes):

@@ -205,7 +205,7 @@ async def test_watch_from_the_compacted_revision_gets_its_events(tmp_path):
 
 
 async def test_watch_from_the_revision_of_an_idle_store_survives_compaction_by_age(tmp_path):
-    async with serving(tmp_path, history_age_ms=50) as served:
+    async with serving(tmp_path, history_age_ms=50, undo_age_ms=50) as served:
         revision, client = (await served.kv.put("a", "")).revision, WatchClient(served.etcd)
 
         async def is_compacted():
