@@ -1076,7 +1076,7 @@ class Range(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision")
+    __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision", "started_until_us")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -1085,6 +1085,7 @@ class HistoryQuery(_message.Message):
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     TRANSACTIONS_ONLY_FIELD_NUMBER: _ClassVar[int]
     UNTIL_REVISION_FIELD_NUMBER: _ClassVar[int]
+    STARTED_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -1093,7 +1094,8 @@ class HistoryQuery(_message.Message):
     keys_only: bool
     transactions_only: bool
     until_revision: int
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., cursor: _Optional[bytes] = ..., after_revision: _Optional[int] = ..., keys_only: bool = ..., transactions_only: bool = ..., until_revision: _Optional[int] = ...) -> None: ...
+    started_until_us: int
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., cursor: _Optional[bytes] = ..., after_revision: _Optional[int] = ..., keys_only: bool = ..., transactions_only: bool = ..., until_revision: _Optional[int] = ..., started_until_us: _Optional[int] = ...) -> None: ...
 
 class TimeQuery(_message.Message):
     __slots__ = ("key", "range_end", "time_us", "now_us")
@@ -1475,18 +1477,22 @@ class HistoryResult(_message.Message):
     def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., compacted_revision: _Optional[int] = ...) -> None: ...
 
 class TimeResult(_message.Message):
-    __slots__ = ("revision", "now_us", "oldest_us", "misdated_revision", "undated_revision")
+    __slots__ = ("revision", "now_us", "oldest_us", "misdated_revision", "undated_revision", "earliest_revision", "latest_revision")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
     OLDEST_US_FIELD_NUMBER: _ClassVar[int]
     MISDATED_REVISION_FIELD_NUMBER: _ClassVar[int]
     UNDATED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    EARLIEST_REVISION_FIELD_NUMBER: _ClassVar[int]
+    LATEST_REVISION_FIELD_NUMBER: _ClassVar[int]
     revision: int
     now_us: int
     oldest_us: int
     misdated_revision: int
     undated_revision: int
-    def __init__(self, revision: _Optional[int] = ..., now_us: _Optional[int] = ..., oldest_us: _Optional[int] = ..., misdated_revision: _Optional[int] = ..., undated_revision: _Optional[int] = ...) -> None: ...
+    earliest_revision: int
+    latest_revision: int
+    def __init__(self, revision: _Optional[int] = ..., now_us: _Optional[int] = ..., oldest_us: _Optional[int] = ..., misdated_revision: _Optional[int] = ..., undated_revision: _Optional[int] = ..., earliest_revision: _Optional[int] = ..., latest_revision: _Optional[int] = ...) -> None: ...
 
 class EtcdItems(_message.Message):
     __slots__ = ("kvs",)

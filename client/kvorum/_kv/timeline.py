@@ -1,5 +1,6 @@
 """Find the revisions at a wall-clock time, and list past changes. From feature level 6."""
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ from kvorum._operations import as_key, as_whole, range_of
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.levels import TIMELINE_LEVEL
-from kvorum_proto.times import from_microseconds, parse_time, to_microseconds
+from kvorum_proto.times import RelativeTime, from_microseconds, parse_time, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 Revisions = dict[int, int]
@@ -94,6 +95,8 @@ class Timeline:
                     "partition)"
                 )
             return dict.fromkeys(self.groups, point)
+        if isinstance(point, RelativeTime):
+            await self._check_own_clock(point)
         results = await self.resolve(to_microseconds(point))
         # Undated revisions precede all dated ones, also those of other groups.
         is_dated = any(one.revision for one in results.values())
@@ -103,31 +106,65 @@ class Timeline:
             raise _too_old(point, list(results.values()))
         return found
 
-    async def resolve(self, time_us: int) -> dict[int, TimeResult]:
-        """Query each group for `time_us`. Fail if a wrong clock could falsify a result."""
-        self.require("reading at a time")
-        query, caller = Query(), self.caller
-        query.time.key, query.time.range_end, query.time.time_us = self.key, self.range_end, time_us
-        routes = map(caller.dispatcher.route, self.groups)
+    async def restore_point(self) -> int | datetime:
+        """Return a point after all earlier writes and before all later ones."""
+        if len(self.groups) == 1:
+            return (await self.now())[self.groups[0]]
+        clocks = [one.now_us for one in (await self.query_time(0)).values()]
+        # The slowest leader must date later writes after the result.
+        await asyncio.sleep((max(clocks) - min(clocks) + 1) / 1e6)
+        return from_microseconds(max(clocks))
+
+    async def _check_own_clock(self, point: RelativeTime) -> None:
         sent_us = time.time_ns() // 1000
-        calls = [caller.start_query(route, query, TIME, self.timeout) for route in routes]
-        results = dict(zip(self.groups, await caller.finish_all(calls), strict=True))
+        leader_us = max(one.now_us for one in (await self.query_time(0)).values())
         now_us = time.time_ns() // 1000
+        if not sent_us - CLOCK_SKEW_US_MAX <= leader_us <= now_us + CLOCK_SKEW_US_MAX:
+            raise InvalidRequest(
+                f"the clock of the leader shows {_text(leader_us)}, but this machine's shows "
+                f"{_text(now_us)}; correct the clock, or replace the age with the leader's time "
+                f"{_text(max(0, to_microseconds(point) + leader_us - now_us))}"
+            )
+
+    async def resolve(self, time_us: int) -> dict[int, TimeResult]:
+        """Query each group for `time_us`. Fail if a misdated write makes the range uncertain."""
+        results = await self.query_time(time_us)
+        now_us = max(one.now_us for one in results.values())
         if time_us > now_us + CLOCK_SKEW_US_MAX:
-            raise FutureRevision(f"{_text(time_us)} is in the future; check the time and its zone")
+            raise FutureRevision(
+                f"{_text(time_us)} is in the future: the cluster's clock shows {_text(now_us)}; "
+                "check the time and its zone"
+            )
         for group, result in results.items():
-            if not sent_us - CLOCK_SKEW_US_MAX <= result.now_us <= now_us + CLOCK_SKEW_US_MAX:
-                raise InvalidRequest(
-                    f"the clock of the leader of partition {group} shows {_text(result.now_us)}, "
-                    f"but this machine's shows {_text(now_us)}; correct the clock, or give a "
-                    "revision instead of a time"
-                )
-            if result.misdated_revision:
+            if not result.misdated_revision:
+                continue
+            after, until = result.earliest_revision, result.latest_revision
+            changes = self.changes(group, after=after, until=until, limit=1, keys_only=True)
+            if not after or [one async for one in changes]:
+                remedy = "a revision or another time" if len(results) == 1 else "another time"
                 raise InvalidRequest(
                     f"the state at {_text(time_us)} is uncertain, because a wrong clock dated "
-                    f"revision {result.misdated_revision} of partition {group}; choose a revision "
-                    "or another time from the history"
+                    f"revision {result.misdated_revision} of partition {group}; choose {remedy} "
+                    "from the history, or select fewer keys"
                 )
+            result.revision, result.misdated_revision = until, 0
+        return results
+
+    async def query_time(self, time_us: int) -> dict[int, TimeResult]:
+        """Return each group's response for `time_us`. Fail if the leaders' clocks disagree."""
+        self.require("reading at a time")
+        query, caller, clock = Query(), self.caller, asyncio.get_running_loop().time
+        query.time.key, query.time.range_end, query.time.time_us = self.key, self.range_end, time_us
+        routes, sent = map(caller.dispatcher.route, self.groups), clock()
+        calls = [caller.start_query(route, query, TIME, self.timeout) for route in routes]
+        results = dict(zip(self.groups, await caller.finish_all(calls), strict=True))
+        clocks = [(one.now_us, group) for group, one in results.items()]
+        (slow_us, slow), (fast_us, fast) = min(clocks), max(clocks)
+        if fast_us - slow_us > CLOCK_SKEW_US_MAX + (clock() - sent) * 1e6:
+            raise InvalidRequest(
+                f"the clock of the leader of partition {slow} shows {_text(slow_us)}, but that of "
+                f"partition {fast} shows {_text(fast_us)}; correct the wrong clock"
+            )
         return results
 
     async def changes(
@@ -139,6 +176,7 @@ class Timeline:
         limit: int = 0,
         keys_only: bool = False,
         transactions_only: bool = False,
+        started_until_us: int = 0,
     ) -> AsyncIterator[HistoryEvent]:
         """Yield the retained changes in `group`, newest first.
 
@@ -149,6 +187,7 @@ class Timeline:
         request, route = query.history, self.caller.dispatcher.route(group)
         request.key, request.range_end, request.after_revision = self.key, self.range_end, after
         request.keys_only, request.transactions_only = keys_only, transactions_only
+        request.started_until_us = started_until_us
         request.until_revision, request.limit = until, limit
         while True:
             page = await self.caller.query(route, query, HISTORY, self.timeout)

@@ -32,8 +32,8 @@ async def present(timeline: Timeline) -> AsyncIterator[Item]:
     # `now` waits for committed transactions. Those that the cut splits therefore have no write up
     # to `floor`, and have been applied completely after the third call.
     cut = await timeline.now()
-    await timeline.now()
-    return _items(timeline, cut, await _completion(timeline, floor, cut, math.inf))
+    ceiling = await timeline.now()
+    return _items(timeline, cut, await _completion(timeline, floor, cut, ceiling, math.inf))
 
 
 async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]:
@@ -45,23 +45,32 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
         return _items(timeline, cut, {})
     await timeline.now()
     time_us = to_microseconds(point)
-    latest_us, earliest_us = time_us + CLOCK_SKEW_US_MAX, None
+    earliest_us, latest_us, ceiling = time_us, time_us + CLOCK_SKEW_US_MAX, Revisions()
+    # An outage can delay the rest of a transaction indefinitely, so the nodes search up to now.
     for group, revision in cut.items():
-        changes = timeline.changes(group, after=revision, keys_only=True, transactions_only=True)
-        async for change in changes:
+        async for change in timeline.changes(
+            group,
+            after=revision,
+            keys_only=True,
+            transactions_only=True,
+            started_until_us=latest_us,
+        ):
             if _started_us(change) <= latest_us:
-                earliest_us = min(earliest_us or time_us, change.author.started_us)
-    if earliest_us is None:
+                earliest_us = min(earliest_us, change.author.started_us)
+                ceiling.setdefault(group, change.item.mod_revision)
+    if not ceiling:
         return _items(timeline, cut, {})
-    results = await timeline.resolve(earliest_us - CLOCK_SKEW_US_MAX)
-    floor = {group: one.revision or one.undated_revision for group, one in results.items()}
+    floor = {
+        group: one.revision or one.earliest_revision or one.undated_revision
+        for group, one in (await timeline.query_time(earliest_us - CLOCK_SKEW_US_MAX)).items()
+    }
     if not all(floor.values()):
         raise Compacted(
             f"transactions were running at {point.isoformat()}, and some of their writes may have "
             "been compacted; choose a later time",
             0,
         )
-    return _items(timeline, cut, await _completion(timeline, floor, cut, latest_us))
+    return _items(timeline, cut, await _completion(timeline, floor, cut, ceiling, latest_us))
 
 
 def _started_us(change: HistoryEvent) -> int:
@@ -71,21 +80,25 @@ def _started_us(change: HistoryEvent) -> int:
 
 
 async def _completion(
-    timeline: Timeline, floor: Revisions, cut: Revisions, latest_us: float
+    timeline: Timeline, floor: Revisions, cut: Revisions, ceiling: Revisions, latest_us: float
 ) -> Later:
     """Return the writes that complete the transactions that `cut` splits.
 
-    These transactions have no write up to `floor`, and have started by `latest_us`.
+    These transactions wrote between `floor` and `ceiling`, and have started by `latest_us`.
     """
     included: set[object] = set()
     writes: list[tuple[object, bytes, tuple[int, int]]] = []
-    for group, revision in floor.items():
-        async for change in timeline.changes(group, after=revision, keys_only=True):
-            position = group, change.item.mod_revision
-            if change.item.mod_revision <= cut[group]:
-                included.add(change.author.transaction)
-            elif _started_us(change) <= latest_us:
+    changes = partial(timeline.changes, keys_only=True)
+    for group, until in ceiling.items():
+        async for change in changes(group, after=cut[group], until=until):
+            if _started_us(change) <= latest_us:
+                position = group, change.item.mod_revision
                 writes.append((change.author.transaction or position, change.item.key, position))
+    candidates = {transaction for transaction, _, _ in writes}
+    for group, after in floor.items():
+        async for change in changes(group, after=after, until=cut[group], transactions_only=True):
+            if change.author.transaction in candidates:
+                included.add(change.author.transaction)
     while True:
         count, later = len(included), Later()
         for transaction, key, position in writes:

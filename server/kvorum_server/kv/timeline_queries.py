@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import (
     ErrorCode,
+    EventTrailer,
     HistoryQuery,
     HistoryResult,
     Result,
@@ -33,6 +34,15 @@ class Moment(NamedTuple):
     revision: int = 0
     time_us: int = 0
     run_start: int = 0
+
+
+def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
+    """Return whether the entry has a transaction that may have started by `until_us` (0: ever)."""
+    plausible_us = trailer.time_us + CLOCK_SKEW_US_MAX
+    return any(
+        one.transaction and not 0 < until_us < one.started_us <= plausible_us
+        for one in trailer.authors
+    )
 
 
 class TimelineQueries:
@@ -75,7 +85,7 @@ class TimelineQueries:
                 continue
             trailer = trailer_of(row)
             rows_left -= 1 + len(trailer.authors)
-            if query.transactions_only and not any(one.transaction for one in trailer.authors):
+            if query.transactions_only and not _has_transaction(trailer, query.started_until_us):
                 continue
             found = events(row)[:remaining]
             rows_left -= len(found)
@@ -121,33 +131,42 @@ class TimelineQueries:
         answer.now_us = query.now_us
         runs = list(self._runs())
         # A revision that is dated after a later one may have been written before the time.
-        ceiling_us, suspect = query.now_us, 0
+        ceiling_us, suspect, latest = query.now_us, 0, self._versions.revision
+        is_bounded = False
         for position, (first, last) in enumerate(runs):
             found, following = Moment(), first
             if first.time_us <= query.time_us:
                 found, following = self._search(first, last, query.time_us)
-            if following.revision:
+            if following.revision and not is_bounded:
                 is_ahead = following.time_us > ceiling_us + CLOCK_SKEW_US_MAX
                 suspect = following.revision if is_ahead else 0
+                latest = latest if is_ahead else found.revision or last.run_start - 1
             if not found.revision:
                 ceiling_us = min(ceiling_us, first.time_us)
                 continue
             # A revision that is dated before an earlier one may have been written after the time.
             # If the earlier one is dated in the future, it is the one that is wrong.
-            if not suspect and any(
+            if any(
                 found.time_us + STEP_US_MAX < end.time_us <= now_us
                 for _, end in runs[position + 1 :]
             ):
-                suspect = found.revision
-            answer.misdated_revision, answer.revision = suspect, 0 if suspect else found.revision
+                suspect, is_bounded = suspect or found.revision, True
+                continue
+            if suspect:
+                answer.misdated_revision = suspect
+                answer.earliest_revision, answer.latest_revision = found.revision, latest
+            else:
+                answer.revision = found.revision
             return result
-        answer.misdated_revision = suspect
         answer.oldest_us = runs[-1][0].time_us if runs else 0
         before = runs[-1][1].run_start - 1 if runs else self._versions.revision
         moment = self._moment(before)
         is_dated = moment.revision == before and moment.time_us
         if before >= self._versions.compacted_revision and not is_dated:
             answer.undated_revision = before
+        if suspect:
+            answer.misdated_revision = suspect
+            answer.earliest_revision, answer.latest_revision = answer.undated_revision, latest
         return result
 
     def _runs(self) -> Iterator[tuple[Moment, Moment]]:
