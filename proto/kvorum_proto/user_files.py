@@ -81,18 +81,19 @@ def private_opener(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
+def scratch_near(path: Path) -> Path | None:
+    """Return the nearest existing parent of `path` if it is writable. ``/tmp`` is often small."""
+    directory = next((one for one in path.absolute().parents if one.is_dir()), None)
+    return directory if directory is not None and os.access(directory, os.W_OK) else None
+
+
 @contextmanager
 def seekable(file: BinaryIO, near: Path) -> Iterator[BinaryIO]:
-    """Yield `file`, or an unnamed copy if it is a pipe.
-
-    The copy is in the nearest existing parent of `near`, because ``/tmp`` is often too small.
-    """
+    """Yield `file`, or an unnamed copy beside `near` if it is a pipe."""
     if file.seekable():
         yield file
         return
-    directory = next((one for one in near.absolute().parents if one.is_dir()), None)
-    is_writable = directory is not None and os.access(directory, os.W_OK)
-    with tempfile.TemporaryFile(dir=directory if is_writable else None) as copy:
+    with tempfile.TemporaryFile(dir=scratch_near(near)) as copy:
         shutil.copyfileobj(file, copy)
         copy.seek(0)
         yield copy

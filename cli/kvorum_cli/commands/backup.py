@@ -16,15 +16,18 @@ from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any
 
 import click
 
-from kvorum_cli.commands.new_file import new_file
+from kvorum_cli.archive.lookup import is_archive
+from kvorum_cli.commands.archive import archived_state, follow, show_archive, unfollow
+from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
-from kvorum_cli.commands.restore import Options, restore_here, restore_one
+from kvorum_cli.commands.restore import Options, Restored, check_empty, restore_here, restore_one
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name, open_input, standard_output
+from kvorum_cli.new_file import new_file
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
@@ -58,7 +61,18 @@ from kvorum_proto.wire.backup_file import (
 NODES_MAX = 15
 REVISION_BUMP_MAX = 1 << 48
 REVISION_MIN_MAX = 1 << 52
-BACKUP_FILE = UserPath(exists=True, dir_okay=False, allow_dash=True, path_type=Path)
+
+
+class _Source(UserPath):
+    """Converts a backup file to a `Path`, and leaves the location of an archive as a string."""
+
+    def convert(
+        self, value: Any, parameter: click.Parameter | None, context: click.Context | None
+    ) -> Any:
+        return value if is_archive(value) else super().convert(value, parameter, context)
+
+
+BACKUP_FILE = _Source(exists=True, dir_okay=False, allow_dash=True, path_type=Path)
 
 
 @click.group(cls=CommandGroup)
@@ -66,6 +80,10 @@ BACKUP_FILE = UserPath(exists=True, dir_okay=False, allow_dash=True, path_type=P
 def backup(context: click.Context) -> None:
     """Save, inspect and restore backups."""
     show_help_without_subcommand(context)
+
+
+backup.add_command(follow)
+backup.add_command(unfollow)
 
 
 # --- Save ---
@@ -153,17 +171,21 @@ class _StandardOutput:
     cls=Command,
     examples="""
     kvorum backup inspect nightly.kvb
-    kvorum backup inspect nightly.kvb --output json
+    kvorum backup inspect s3://backups/prod --output json
     gunzip -c nightly.kvb.gz | kvorum backup inspect -
     """,
 )
 @click.argument("file", type=BACKUP_FILE)
-def inspect(file: Path) -> None:
+def inspect(file: Path | str) -> None:
     """Verify FILE and summarize its contents.
 
     Verifies every checksum and does not need a cluster. If the file is corrupt, reports the byte
-    offset and exits with 5. FILE may be '-' for standard input.
+    offset and exits with 5. FILE may be '-' for standard input, or an archive of 'backup follow',
+    whose restorable periods and gaps are then listed.
     """
+    if isinstance(file, str):
+        show_archive(file)
+        return
     contents = _read(file)
     if settings().json:
         write_json(_json_contents(file, contents))
@@ -252,7 +274,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     cls=Command,
     examples="""
     kvorum backup restore nightly.kvb --data ./new && kvorum up --data ./new
-    kvorum backup restore nightly.kvb --data ./new --nodes 3
+    kvorum backup restore s3://backups/prod --to 'yesterday 17:00' --data ./new --nodes 3
     kvorum backup restore nightly.kvb --data /var/lib/kvorum/data --name n1 --token 2026-11-23 \\
     --revision-min "$NOW" --initial-cluster n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400
     """,
@@ -265,6 +287,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     metavar="DIRECTORY",
     help="Directory to create; it must be empty or not exist.",
 )
+@click.option("--to", metavar="TIME", help="With an archive: the time to restore. [the latest]")
 @click.option(
     "--nodes", type=Number(1, NODES_MAX), metavar="N", help="Number of local nodes, for 'up'. [1]"
 )
@@ -314,8 +337,9 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     help="Raise a cluster limit; repeatable.",
 )
 def restore(
-    file: Path,
+    file: Path | str,
     data: Path,
+    to: str | None,
     nodes: int | None,
     base_port: int | None,
     name: str | None,
@@ -333,7 +357,7 @@ def restore(
 
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
     affected. Run the command as the user that will run the node. FILE may be '-' for standard
-    input.
+    input, or an archive of 'backup follow'.
 
     --revision-min is the lowest revision at which the new cluster may start. Revisions serve as the
     fencing tokens of locks. If two restores of FILE start at the same revision, they issue the same
@@ -349,7 +373,7 @@ def restore(
     machine = (name, initial_cluster, token)
     _check_target(machine, is_local=bool(nodes or base_port))
     options = Options(
-        file=file,
+        file=Path(file),
         partitions=partitions,
         replicas=replicas,
         revision_bump=revision_bump,
@@ -358,16 +382,21 @@ def restore(
         without_users=without_users,
         limits=limits,
     )
-    with (
-        exiting_on_termination(),
-        _as_stream(file, data) as stream,
-        progress_bar("restoring") as show,
-    ):
-        options = replace(options, stream=stream)
+    if isinstance(file, str):
+        source = _from_archive(options, file, to, data, is_local=not name)
+    elif to is None:
+        source = _from_file(options, data)
+    else:
+        raise click.UsageError(f"--to requires an archive, but {file} is a single backup")
+    with exiting_on_termination(), source as (options, time), progress_bar("restoring") as show:
         if name and initial_cluster and token:
             restored = restore_one(options, data, name, initial_cluster, token, show)
         else:
             restored = restore_here(options, data, nodes or 1, base_port, show)
+    _report(restored, data, time, is_local=not name)
+
+
+def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> None:
     for warning in restored.warnings:
         write_note(warning)
     if settings().json:
@@ -378,24 +407,50 @@ def restore(
                 "cluster_id": restored.cluster_id,
                 "items": restored.items,
                 "revisions": {str(group): number for group, number in restored.revisions.items()},
+                **({"time": time} if time else {}),
             }
         )
         return
-    start = f"; 'kvorum up --data {as_typed(data)}' starts it" if not name else ""
+    start = f"; 'kvorum up --data {as_typed(data)}' starts it" if is_local else ""
     write_line(
-        f"restored {_count(restored.items)} at {_revisions(restored.revisions)} into {data} "
-        f"({', '.join(restored.names)}){start}"
+        f"restored {_count(restored.items)}{time and f' of {time}'} at "
+        f"{_revisions(restored.revisions)} into {data} ({', '.join(restored.names)}){start}"
     )
 
 
 @contextmanager
-def _as_stream(file: Path, data: Path) -> Iterator[BinaryIO | None]:
-    """Yield the value of `Options.stream` for a restore of `file` into `data`."""
+def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, str]]:
+    """Yield `options`, with a stream if a subprocess cannot open the file, and no time."""
+    file = options.file
     if file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev"):
-        yield None
+        yield options, ""
         return
     with open_input(file) as opened, seekable(opened, data) as stream:
-        yield stream
+        yield replace(options, stream=stream), ""
+
+
+@contextmanager
+def _from_archive(
+    options: Options, location: str, to: str | None, data: Path, *, is_local: bool
+) -> Iterator[tuple[Options, str]]:
+    """Yield `options` with the state at `to` as its stream, and the exact time."""
+    point = None if to is None else Point().convert(to, None, None)
+    if not is_local and "ago" in (to or ""):
+        raise click.UsageError("--to must be the same time on every machine, so not an age")
+    # A bump of the restored revision may stay below the tokens that were issued later.
+    if options.revision_min is None and (options.revision_bump or not is_local):
+        raise click.UsageError(
+            "give the output of 'date +%s%6N' as --revision-min, the same on every machine, so "
+            "that fencing tokens keep increasing"
+        )
+    check_empty(data)
+    with archived_state(location, point, data) as state:
+        if options.revision_min is not None and options.revision_min <= state.last_revision:
+            raise click.UsageError(
+                f"--revision-min would reuse fencing tokens, because the archive reaches revision "
+                f"{state.last_revision}; give the output of 'date +%s%6N'"
+            )
+        yield replace(options, stream=state.file, revision_above=state.last_revision), state.time
 
 
 # --- Formatting and progress ---

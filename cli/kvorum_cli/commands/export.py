@@ -16,9 +16,9 @@ import click
 from kvorum import AsyncClient, Compacted, Item, LeaseInfo
 from kvorum_cli.commands.key_files import Entry, ExportWriter
 from kvorum_cli.commands.kv import at_option, match_option, stale_option
-from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.input_files import standard_output
+from kvorum_cli.new_file import new_file
 from kvorum_cli.settings import Command, UserPath, call, settings
 from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import discard, key_count, write_json, write_line, write_note

@@ -54,6 +54,8 @@ class Options:
     replicas: int | None = None
     revision_bump: int | None = None
     revision_min: int | None = None
+    revision_above: int = 0
+    """The default of `revision_min` exceeds this revision, even if the clock is behind."""
     write_quorum: int | None = None
     without_users: bool = False
     limits: tuple[str, ...] = ()
@@ -112,9 +114,10 @@ def restore_here(
     if starts_at_clock:
         # No partition sustains a million writes per second, so this exceeds every revision issued
         # after an earlier restore of the same file.
-        options = replace(options, revision_min=time.time_ns() // 1000)
-    if data.exists() and any(data.iterdir()):
-        raise Stop(Exit.REFUSED, f"{data} is not empty; choose another --data")
+        now_us = time.time_ns() // 1000
+        first = now_us if now_us > options.revision_above else options.revision_above + 10**9
+        options = replace(options, revision_min=first)
+    check_empty(data)
     size_bytes = options.size_bytes
     token = secrets.token_hex(16)
     made: list[Path] = []
@@ -149,6 +152,12 @@ def restore_here(
         one for one in restored.warnings if not (starts_at_clock and "--revision-min" in one)
     )
     return replace(restored, names=names, items=restored.file_items, warnings=warnings)
+
+
+def check_empty(data: Path) -> None:
+    """Raise Stop if the directory `data` has any entry."""
+    if data.exists() and any(data.iterdir()):
+        raise Stop(Exit.REFUSED, f"{data} is not empty; choose another --data")
 
 
 def _header(options: Options) -> BackupHeader:

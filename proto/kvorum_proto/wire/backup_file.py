@@ -83,6 +83,8 @@ class BlockKind(IntEnum):
     ITEMS = 3
     TRAILER = 4
     LEASES = 5
+    CHANGES = 6
+    """Only in the segments of an archive."""
 
 
 class BackupError(ValueError):
@@ -282,9 +284,98 @@ def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
     return digest.digest()
 
 
-class BackupWriter:
-    """Writes a backup file from start to end, passing the bytes to a callback. The `size_bytes`
-    attribute counts the bytes written.
+class BlockWriter:
+    """Passes a preamble and checksummed blocks to `write`, and counts them in `size_bytes`."""
+
+    def __init__(self, write: Callable[[bytes], object]) -> None:
+        self._write = write
+        self._digest = b""
+        self.size_bytes = 0
+
+    def _preamble(self, magic: bytes, version: int) -> None:
+        assert not self.size_bytes, "a file begins once"
+        preamble = PREAMBLE.pack(magic, version)
+        self._digest = checksum_of(preamble)
+        self._write(preamble)
+        self.size_bytes = len(preamble)
+
+    def _block(self, kind: BlockKind, count: int, payload: bytes) -> None:
+        head = BLOCK_HEAD.pack(kind, count, len(payload))
+        self._digest = _chain(self._digest, head, payload)
+        for part in (head, payload, self._digest):
+            self._write(part)
+            self.size_bytes += len(part)
+
+
+class BlockReader:
+    """Reads the blocks that follow `preamble`. `size_bytes` is None if it is unknown."""
+
+    def __init__(self, file: BinaryIO, name: str, preamble: bytes, size_bytes: int | None) -> None:
+        self._file = file
+        self.name = name
+        self.size_bytes = size_bytes
+        self._offset = len(preamble)
+        self._sha256 = hashlib.sha256(preamble)
+        self._digest = checksum_of(preamble)
+
+    @property
+    def offset(self) -> int:
+        """The number of bytes that have been verified."""
+        return self._offset
+
+    def _read_block(self) -> tuple[int, int, bytes]:
+        """Verify the next block, and return its kind, count and payload."""
+        start = self._offset
+        head = self._file.read(BLOCK_HEAD.size)
+        if not head:
+            raise self._corrupt(
+                start,
+                "the backup file is truncated before its trailer (the block that ends every "
+                "backup)",
+            )
+        if len(head) < BLOCK_HEAD.size:
+            raise self._corrupt(
+                start, "the backup file is truncated in the middle of a block header"
+            )
+        kind, count, length = BLOCK_HEAD.unpack(head)
+        payload = digest = b""
+        if self.size_bytes is None or start + length < self.size_bytes:
+            payload = b"".join(self._pieces(length))
+            digest = self._file.read(DIGEST_BYTES)
+        if len(digest) < DIGEST_BYTES:
+            raise self._corrupt(start, "the backup file is truncated in the middle of a block")
+        expected = _chain(self._digest, head, payload)
+        if digest != expected:
+            raise self._corrupt(
+                start,
+                "the checksum of a block in the backup file does not match the block's contents",
+            )
+        for part in (head, payload, digest):
+            self._sha256.update(part)
+        self._digest = digest
+        self._offset = start + BLOCK_HEAD.size + length + DIGEST_BYTES
+        return kind, count, payload
+
+    def _pieces(self, length: int) -> Iterator[bytes]:
+        """Yield up to `length` bytes. A single read would allocate a corrupt `length` in full."""
+        while piece := self._file.read(min(length, PIECE_BYTES)):
+            length -= len(piece)
+            yield piece
+
+    def _parsed(self, kind: type[Parsed], payload: bytes, start: int) -> Parsed:
+        try:
+            return kind.FromString(payload)
+        except DecodeError:
+            raise self._corrupt(
+                start, f"a block of the backup file is not a valid {kind.__name__} message"
+            ) from None
+
+    def _corrupt(self, offset: int, reason: str) -> CorruptBackup:
+        return CorruptBackup(self.name, offset, reason)
+
+
+class BackupWriter(BlockWriter):
+    """Writes a backup file from start to end.
 
     A backup contains items with their revisions, and leases. It deliberately omits sessions (the
     original cluster may still be serving them), old versions of keys, and node state such as logs,
@@ -304,20 +395,14 @@ class BackupWriter:
     """
 
     def __init__(self, write: Callable[[bytes], object]) -> None:
-        self._write = write
-        self._digest = b""
+        super().__init__(write)
         self._counts: list[BackupCount] = []
-        self.size_bytes = 0
 
     def begin(self, header: BackupHeader) -> None:
         """Write the file's magic bytes, format version and `header`. Call this first, and only
         once.
         """
-        assert not self.size_bytes, "a file begins once"
-        preamble = PREAMBLE.pack(MAGIC, FORMAT)
-        self._digest = checksum_of(preamble)
-        self._write(preamble)
-        self.size_bytes = len(preamble)
+        self._preamble(MAGIC, FORMAT)
         self._block(BlockKind.HEADER, 0, _encoded(header))
 
     def group(self, group: BackupGroup) -> None:
@@ -353,44 +438,29 @@ class BackupWriter:
         self._block(BlockKind.TRAILER, 0, _encoded(BackupTrailer(counts=self._counts)))
         return self._digest
 
-    def _block(self, kind: BlockKind, count: int, payload: bytes) -> None:
-        head = BLOCK_HEAD.pack(kind, count, len(payload))
-        self._digest = _chain(self._digest, head, payload)
-        for part in (head, payload, self._digest):
-            self._write(part)
-            self.size_bytes += len(part)
 
-
-class BackupReader:
+class BackupReader(BlockReader):
     """Reads a backup sequentially, verifying each block's digest before returning the block.
 
     Raises NotABackup, NewerBackup or CorruptBackup. `name` identifies the file in their messages.
     """
 
     def __init__(self, file: BinaryIO, name: str) -> None:
-        self._file = file
-        self.name = name
-        self.size_bytes: int | None = None
-        """None for a pipe."""
+        size_bytes = None
         self.stated_checksum = b""
         """The checksum at the end of the file. It is verified, and for a pipe only known, once
         ``blocks`` is exhausted.
         """
         if file.seekable():
-            self.size_bytes = file.seek(0, 2)
-            file.seek(max(0, _trailer_end(file, self.size_bytes) - DIGEST_BYTES))
+            size_bytes = file.seek(0, 2)
+            file.seek(max(0, _trailer_end(file, size_bytes) - DIGEST_BYTES))
             self.stated_checksum = file.read(DIGEST_BYTES)
             file.seek(0)
-        self._offset = 0
-        self._sha256 = hashlib.sha256()
-        self._digest = self._read_preamble()
+        preamble = file.read(PREAMBLE.size)
+        super().__init__(file, name, preamble, size_bytes)
+        self._check_preamble(preamble)
         self._counts: list[BackupCount] = []
         self.header = self._read_header()
-
-    @property
-    def offset(self) -> int:
-        """The number of bytes of the backup file that have been verified so far."""
-        return self._offset
 
     @property
     def counts(self) -> tuple[BackupCount, ...]:
@@ -433,8 +503,7 @@ class BackupReader:
                         "allowed at this position",
                     )
 
-    def _read_preamble(self) -> bytes:
-        preamble = self._file.read(PREAMBLE.size)
+    def _check_preamble(self, preamble: bytes) -> None:
         if not preamble.startswith(MAGIC):
             raise NotABackup(self.name, preamble)
         if len(preamble) < PREAMBLE.size:
@@ -452,9 +521,6 @@ class BackupReader:
                 f"the backup file declares format version {found}, but the lowest valid version is "
                 "1",
             )
-        self._offset = len(preamble)
-        self._sha256.update(preamble)
-        return checksum_of(preamble)
 
     def _read_header(self) -> BackupHeader:
         start = self._offset
@@ -466,47 +532,6 @@ class BackupReader:
                 f"{kind}",
             )
         return self._parsed(BackupHeader, payload, start)
-
-    def _read_block(self) -> tuple[int, int, bytes]:
-        """Read and verify the next block of the backup file. Return its kind, its number of entries
-        and its payload.
-        """
-        start = self._offset
-        head = self._file.read(BLOCK_HEAD.size)
-        if not head:
-            raise self._corrupt(
-                start,
-                "the backup file is truncated before its trailer (the block that ends every "
-                "backup)",
-            )
-        if len(head) < BLOCK_HEAD.size:
-            raise self._corrupt(
-                start, "the backup file is truncated in the middle of a block header"
-            )
-        kind, count, length = BLOCK_HEAD.unpack(head)
-        payload = digest = b""
-        if self.size_bytes is None or start + length < self.size_bytes:
-            payload = b"".join(self._pieces(length))
-            digest = self._file.read(DIGEST_BYTES)
-        if len(digest) < DIGEST_BYTES:
-            raise self._corrupt(start, "the backup file is truncated in the middle of a block")
-        expected = _chain(self._digest, head, payload)
-        if digest != expected:
-            raise self._corrupt(
-                start,
-                "the checksum of a block in the backup file does not match the block's contents",
-            )
-        for part in (head, payload, digest):
-            self._sha256.update(part)
-        self._digest = digest
-        self._offset = start + BLOCK_HEAD.size + length + DIGEST_BYTES
-        return kind, count, payload
-
-    def _pieces(self, length: int) -> Iterator[bytes]:
-        """Yield up to `length` bytes. A single read would allocate a corrupt `length` in full."""
-        while piece := self._file.read(min(length, PIECE_BYTES)):
-            length -= len(piece)
-            yield piece
 
     def _end(self, start: int, trailer: BackupTrailer) -> None:
         if list(trailer.counts) != self._counts:
@@ -532,17 +557,6 @@ class BackupReader:
                 f"{more} unexpected bytes follow the trailer, which must be the end of the backup "
                 "file",
             )
-
-    def _parsed(self, kind: type[Parsed], payload: bytes, start: int) -> Parsed:
-        try:
-            return kind.FromString(payload)
-        except DecodeError:
-            raise self._corrupt(
-                start, f"a block of the backup file is not a valid {kind.__name__} message"
-            ) from None
-
-    def _corrupt(self, offset: int, reason: str) -> CorruptBackup:
-        return CorruptBackup(self.name, offset, reason)
 
 
 def _trailer_end(file: BinaryIO, size_bytes: int) -> int:

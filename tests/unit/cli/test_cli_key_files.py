@@ -17,7 +17,7 @@ from kvorum_cli.commands.key_files import (
     ExportWriter,
     export_line,
 )
-from kvorum_cli.commands.new_file import new_file
+from kvorum_cli.new_file import new_file
 
 VALID_LINE = '{"key": "a", "value": "1"}\n'
 ENTRIES = [Entry("größe".encode(), b"\xff"), Entry(b"empty", b"")]

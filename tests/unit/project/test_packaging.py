@@ -117,6 +117,7 @@ def test_server_dependencies_are_in_extra(metadata: Message) -> None:
     assert {needed.name for needed in required} - base == {
         *SERVER_ONLY,
         "limits",
+        "obstore",
         "opentelemetry-api",
     }
     assert all(needed.specifier for needed in required)

@@ -10,7 +10,7 @@ import os
 import secrets
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -38,28 +38,38 @@ def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
         raise Stop(
             Exit.REFUSED, f"{file} exists; use --force to replace it, or choose another path"
         )
-    part = file.with_name(f".kvorum-{secrets.token_hex(8)}.part")
     with exiting_on_termination():
         try:
-            _delete_abandoned(file.parent)
-            unnamed = _open_unnamed(file.parent)
-            with unnamed or open(part, "xb", opener=private_opener) as opened:
-                with suppress(OSError):  # some file systems have no locks
-                    _lock(opened)
+            with staged_file(file, file.parent, os.replace) as opened:
                 yield opened
-                opened.flush()
-                full_sync(opened.fileno())
-                if unnamed:
-                    # Without src_dir_fd, Python calls link(2), which does not follow the symlink.
-                    os.link(f"{DESCRIPTORS}/{opened.fileno()}", part, src_dir_fd=opened.fileno())
-            part.replace(file)
-            _sync_directory(file.parent)
         except OSError as error:
             raise Stop(
                 Exit.INPUT_OUTPUT, f"cannot write {file}: {error.strerror or error}"
             ) from None
-        finally:
-            part.unlink(missing_ok=True)
+
+
+@contextmanager
+def staged_file(
+    file: Path, staging: Path, publish: Callable[[Path, Path], None]
+) -> Iterator[BinaryIO]:
+    """Open a private file in the directory `staging`. After the block, `publish` it as `file`."""
+    part = staging / f".kvorum-{secrets.token_hex(8)}.part"
+    try:
+        _delete_abandoned(staging)
+        unnamed = _open_unnamed(staging)
+        with unnamed or open(part, "xb", opener=private_opener) as opened:
+            with suppress(OSError):  # some file systems have no locks
+                _lock(opened)
+            yield opened
+            opened.flush()
+            full_sync(opened.fileno())
+            if unnamed:
+                # Without src_dir_fd, Python calls link(2), which does not follow the symlink.
+                os.link(f"{DESCRIPTORS}/{opened.fileno()}", part, src_dir_fd=opened.fileno())
+        publish(part, file)
+        sync_directory(file.parent)
+    finally:
+        part.unlink(missing_ok=True)
 
 
 def _open_unnamed(directory: Path) -> BinaryIO | None:
@@ -85,7 +95,8 @@ def _delete_abandoned(directory: Path) -> None:
                 part.unlink()
 
 
-def _sync_directory(path: Path) -> None:
+def sync_directory(path: Path) -> None:
+    """Make the entries of the directory `path` durable."""
     if os.name == "nt":  # Windows cannot open a directory
         return
     descriptor = os.open(path, os.O_RDONLY)

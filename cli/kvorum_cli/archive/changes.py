@@ -1,0 +1,120 @@
+"""Select and sort the changes that follow a base. They are kept on disk."""
+
+import sqlite3
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+from kvorum_proto.archive_pb2 import SegmentGroup
+from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
+from kvorum_proto.wire.backup_file import BackupLease, encode_item, encode_lease
+
+Record = tuple[bytes, int, bytes]
+"""A key, its lease, and the encoded item. The item is empty if the key was deleted."""
+
+SCHEMA = """
+PRAGMA journal_mode = OFF;
+PRAGMA cache_size = -32000;
+CREATE TABLE changes (id INTEGER PRIMARY KEY, part, key, lease, start, size, txn);
+CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
+CREATE TABLE leases (part, id, record, PRIMARY KEY (part, id)) WITHOUT ROWID;
+CREATE TABLE used (part, id, PRIMARY KEY (part, id)) WITHOUT ROWID;
+"""
+
+# A late change was applied after the time. Its unit is its transaction, or else its revision.
+# A unit counts nevertheless if a part of it is not late, or if it was prepared everywhere by then
+# and so may have been acknowledged. A write that counts may depend on earlier writes to its key.
+DROP_LATE = """
+WITH RECURSIVE counted (unit) AS (
+    SELECT txn FROM changes WHERE txn IN (SELECT unit FROM late) AND id NOT IN (SELECT id FROM late)
+    UNION SELECT unit FROM late GROUP BY unit HAVING max(prepared_us) <= ? AND max(is_in_cut)
+    UNION SELECT earlier.unit FROM counted JOIN late USING (unit) JOIN late AS earlier
+        ON earlier.id = (SELECT max(id) FROM late AS o WHERE o.key = late.key AND o.id < late.id)
+)
+DELETE FROM changes WHERE id IN (SELECT id FROM late WHERE unit NOT IN counted)
+"""
+
+
+class Changes:
+    """The changes up to `time_us`, with whole transactions.
+
+    In each of `groups`, the time selects a revision between `floor` and `cut`, so that a wrong
+    clock has a bounded effect. Revisions above `through` are ignored.
+    """
+
+    def __init__(self, groups: Sequence[SegmentGroup], time_us: int, scratch: Path | None) -> None:
+        self._groups = groups
+        self._time_us = time_us
+        self._late_groups: set[int] = set()
+        self._count = 0
+        self._items = tempfile.TemporaryFile(dir=scratch)  # noqa: SIM115 - see `close`
+        self._db = sqlite3.connect("")
+        self._db.executescript(SCHEMA)
+
+    def close(self) -> None:
+        """Delete the temporary files."""
+        self._db.close()
+        self._items.close()
+
+    def add(self, group: int, page: ChangePage) -> None:
+        """Add the next changes of `group`."""
+        # A client may reuse the id of a lease that has ended.
+        action = "IGNORE" if group in self._late_groups else "REPLACE"
+        leases = ((group, *lease) for lease in page.leases.items())
+        self._db.executemany(f"INSERT OR {action} INTO leases VALUES (?, ?, ?)", leases)
+        bounds, start, rows = self._groups[group - 1], self._items.tell(), []
+        floor, through = bounds.floor, bounds.through
+        for change in page.changes:
+            item, size = change.item, 0
+            key, revision, lease = item.key, item.mod_revision, item.lease
+            if revision > through:
+                break
+            if item.version:
+                numbers = item.create_revision, revision, item.version, lease
+                size = self._items.write(encode_item(key, item.value, *numbers))
+            self._count += 1
+            rows.append((self._count, group, key, lease, start, size, change.author.transaction))
+            start += size
+            if revision > floor:
+                self._note_if_late(group, change)
+        self._db.executemany("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
+
+    def _note_if_late(self, group: int, change: HistoryEvent) -> None:
+        author, revision = change.author, change.item.mod_revision
+        is_in_cut = revision <= self._groups[group - 1].cut
+        if group in self._late_groups or change.time_us > self._time_us or not is_in_cut:
+            self._late_groups.add(group)
+            unit = author.transaction or f"{group} {revision}"
+            prepared_us = (author.started_us or change.time_us) if author.transaction else None
+            row = self._count, change.item.key, unit, prepared_us, is_in_cut
+            self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?)", row)
+
+    def finish(self) -> None:
+        """Select the changes. Call this after the last `add`."""
+        self._db.execute("CREATE INDEX late_units ON late (unit)")
+        self._db.execute("CREATE INDEX late_keys ON late (key, id)")
+        self._db.execute(DROP_LATE, (self._time_us,))
+        self._db.execute("CREATE INDEX keys ON changes (part, key, id, lease, start, size)")
+
+    def records(self, group: int) -> Iterator[Record]:
+        """Yield the last change of each key, in key order."""
+        # SQLite takes the other columns from the row with the maximum.
+        query = "SELECT key, lease, start, size, max(id) FROM changes WHERE part = ? GROUP BY key"
+        for key, lease, start, size, _ in self._db.execute(f"{query} ORDER BY key", (group,)):
+            self._items.seek(start)
+            yield key, lease, self._items.read(size)
+
+    def add_base_leases(self, group: int, leases: Iterable[BackupLease]) -> None:
+        """Add leases, unless a segment has described them."""
+        rows = ((group, one.lease, encode_lease(*one)) for one in leases)
+        self._db.executemany("INSERT OR IGNORE INTO leases VALUES (?, ?, ?)", rows)
+
+    def use_lease(self, group: int, lease: int) -> None:
+        """Note that a restored key has this lease."""
+        self._db.execute("INSERT OR IGNORE INTO used VALUES (?, ?)", (group, lease))
+
+    def used_leases(self, group: int) -> Iterator[bytes]:
+        """Yield the encoded leases in id order. One that had ended when it was read expires."""
+        query = "SELECT id, record FROM used LEFT JOIN leases USING (part, id) WHERE part = ?"
+        for lease, record in self._db.execute(f"{query} ORDER BY id", (group,)):
+            yield record or encode_lease(lease, 1, True, False, 0)

@@ -1,0 +1,216 @@
+"""Run ``kvorum backup follow``. All its state can be read from the archive again."""
+
+import asyncio
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from typing import NoReturn, TypeVar
+
+from kvorum import AsyncClient, Compacted, KvorumError, WrongCluster
+from kvorum._cluster.change_feed import ChangeFeed
+from kvorum_cli.archive.lookup import time_text
+from kvorum_cli.archive.merge import scratch_errors
+from kvorum_cli.archive.objects import Archive, Show
+from kvorum_cli.archive.segment_file import SegmentWriter
+from kvorum_cli.archive.store import Store
+from kvorum_cli.archive.tail import NewBase, Tail, append
+from kvorum_cli.archive.upkeep import check_store, oldest_needed, replay_problem
+from kvorum_cli.exits import Stop
+from kvorum_cli.views.table import human_size
+from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
+
+T = TypeVar("T")
+
+BASE_SECONDS = 86_400
+OUTGROWN_BYTES_MIN = 256 << 20
+"""A base is also due when its segments exceed both this size and its own."""
+UPKEEP_SECONDS = 600
+RETRY_SECONDS = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """`report` receives an event's name and text. `progress` opens a progress bar."""
+
+    keep_seconds: float
+    interval_seconds: float
+    report: Callable[[str, str], None]
+    progress: Callable[[str], AbstractContextManager[Show]]
+
+
+class Follower:
+    """Appends segments. A second task saves bases and deletes expired objects."""
+
+    def __init__(self, client: AsyncClient, archive: Archive, tail: Tail, options: Options) -> None:
+        self._client = client
+        self._feed = ChangeFeed(client)
+        self._archive = archive
+        self._tail = tail
+        self._options = options
+        self._new: NewBase | None = None
+        self._oldest = 0
+        self._saving = asyncio.Lock()
+        self._state = ("", "")
+
+    @classmethod
+    async def connect(cls, client: AsyncClient, store: Store, options: Options) -> "Follower":
+        """Check the cluster and the store. Errors are not retried, because they may be typos."""
+        archive = Archive(store, (await ChangeFeed(client).connect()).hex())
+        await _in_thread(lambda: check_store(store))
+        return cls(client, archive, await _in_thread(lambda: Tail.read(archive)), options)
+
+    async def run(self) -> None:
+        """Follow until the task is cancelled, or until the cluster is replaced."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._keep_appending())
+                tasks.create_task(self._keep_maintaining())
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+
+    async def _keep_appending(self) -> NoReturn:
+        interval = self._options.interval_seconds
+        while True:
+            started = time.monotonic()
+            try:
+                await self.step()
+                pause = started + interval - time.monotonic()
+            except WrongCluster:
+                raise
+            except (KvorumError, Stop) as error:
+                self._enter("retrying", f"{error}; retrying")
+                # While a store rejects writes, each attempt reads the growing backlog again.
+                backoff = max(interval, time.monotonic() - started)
+                pause = backoff if isinstance(error, Stop) else min(interval, RETRY_SECONDS)
+            await asyncio.sleep(pause)
+
+    async def step(self) -> None:
+        """Archive the changes up to now, unless another follower is doing so."""
+        known = self._tail
+        self._tail = await _in_thread(lambda: known.refreshed(self._archive))
+        if self._tail.number > known.number and not self._tail.problem:
+            return self._enter("standby", "another follower is writing the archive; standing by")
+        try:
+            await self._append()
+        except Compacted:
+            end = time_text(self._tail.last.header.time_us)
+            gap = f"the changes after {end} were compacted, so the archive has a gap"
+            self._tail, self._new = replace(self._tail, problem=self._tail.problem or gap), None
+            await self._append()
+
+    async def _append(self) -> None:
+        tail, new = self._tail, self._new
+        if tail.problem:
+            self._enter("starting", f"{tail.problem}; saving a full backup")
+            if new is None or new.base.first_segment != tail.number:
+                new = self._new = await self._save_base()
+        cut = await self._feed.cut()
+        if header := tail.next_header(cut, new, self._oldest):
+            if (appended := await self._write(header)) is None:
+                return
+            self._tail, self._oldest = appended, 0
+            self._new = None if self._new is new else self._new
+        await self._feed.record(cut.time_us, self._options.interval_seconds)
+        every = f"every {self._options.interval_seconds:g} s"
+        self._enter("following", f"saving the changes to {self._archive.location} {every}")
+
+    async def _write(self, header: SegmentHeader) -> Tail | None:
+        header.cluster_id = bytes.fromhex(self._archive.cluster)
+        if header.time_us - header.since_us > UPKEEP_SECONDS * 1e6:
+            self._enter("catching_up", f"reading the changes since {time_text(header.since_us)}")
+        with scratch_errors(None), tempfile.TemporaryFile() as file:
+            writer = SegmentWriter(file, header)
+            for group, one in enumerate(header.groups, 1):
+                async for page in self._feed.pages(group, one.after, one.through):
+                    writer.page(group, page)
+            checksum = writer.finish()
+            return await _in_thread(lambda: append(self._archive, header, file, checksum))
+
+    async def _save_base(self) -> NewBase:
+        base = ArchiveBase(first_segment=self._tail.number, time_us=time.time_ns() // 1000)
+        archive = self._archive
+        async with self._saving:
+            with (
+                scratch_errors(None),
+                tempfile.TemporaryFile() as file,
+                self._options.progress("saving") as show,
+            ):
+                saved = await self._client.backup(file, progress=lambda _, n: show("", n, None))
+                show("uploading", saved.size_bytes, None)
+                added = await _in_thread(
+                    lambda: archive.add("bases", base.first_segment, file, saved.checksum)
+                )
+                base.file.CopyFrom(added)
+                await _in_thread(lambda: archive.verify(base, show))
+        size = human_size(saved.size_bytes)
+        self._options.report("base", f"saved the full backup {base.file.name}, {size}")
+        return NewBase(base, [revision for _, revision in saved.revisions])
+
+    async def _keep_maintaining(self) -> NoReturn:
+        while True:
+            await self._until(lambda: self._state[0] == "following")
+            # A full store must not prevent the deletions that would free it.
+            for task in (self.expire, self._renew_base_if_due):
+                try:
+                    await task()
+                except (KvorumError, Stop) as error:
+                    self._options.report("warning", f"{error}; retrying later")
+            await asyncio.sleep(min(UPKEEP_SECONDS, self._options.keep_seconds / 2))
+
+    async def _renew_base_if_due(self) -> None:
+        last = self._tail.last.header
+        age_seconds = abs(time.time() - last.base.time_us / 1e6)
+        is_old = age_seconds >= min(BASE_SECONDS, self._options.keep_seconds)
+        is_outgrown = last.bytes_since_base > max(last.base.file.size_bytes, OUTGROWN_BYTES_MIN)
+        if (is_old or is_outgrown) and self._new is None:
+            await self.renew_base()
+
+    async def renew_base(self) -> None:
+        """Save a base for the following segments, and compare it with the earlier ones."""
+        new = await self._save_base()
+        await self._until(lambda: not self._tail.problem and new.precedes(self._tail.last.header))
+        last = self._tail.last.header
+        if last.base.first_segment < new.base.first_segment <= self._tail.number:
+            self._new = new
+            arguments = self._archive, last, new.base, new.revisions
+            if problem := await _in_thread(lambda: replay_problem(*arguments)):
+                self._options.report("warning", f"{problem}; later times are not affected")
+
+    async def expire(self) -> None:
+        """Delete the objects that the last segment marks as expired, and mark the next ones.
+
+        In this order, an interrupted deletion does not look like damage.
+        """
+        archive, marked = self._archive, self._tail.last.header.oldest_segment
+        if deleted := await _in_thread(lambda: archive.delete_before(marked)):
+            self._options.report("expired", f"deleted {deleted} expired objects")
+        keep_us = int(self._options.keep_seconds * 1e6)
+        self._oldest = await _in_thread(lambda: oldest_needed(archive, keep_us))
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            await asyncio.sleep(self._options.interval_seconds)
+
+    def _enter(self, state: str, text: str) -> None:
+        if self._state != (state, text):
+            self._state = state, text
+            self._options.report(state, text)
+
+
+async def _in_thread(call: Callable[[], T]) -> T:
+    """Like `asyncio.to_thread`, but a hung store does not delay the exit."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(call())
+        except BaseException as error:  # noqa: BLE001 - raised in the caller
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(future)

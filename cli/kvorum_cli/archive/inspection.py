@@ -1,0 +1,72 @@
+"""Verify every object of an archive, and list the times that it can restore."""
+
+from dataclasses import dataclass, field
+
+from kvorum_cli.archive.lookup import Index
+from kvorum_cli.archive.objects import Archive, Segment, Show, segment_name
+from kvorum_cli.archive.store import Damaged
+from kvorum_proto.archive_pb2 import ArchiveBase
+
+
+@dataclass(slots=True)
+class Report:
+    """The contents of one cluster's archive. `periods` holds pairs of Unix microseconds."""
+
+    periods: list[tuple[int, int]] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    bases: int = 0
+    segments: int = 0
+    changes: int = 0
+    size_bytes: int = 0
+
+
+def inspect_archive(archive: Archive, show: Show) -> Report:
+    """Read all objects that have not expired."""
+    try:
+        index = Index(archive)
+    except Damaged as damage:
+        return Report(problems=[str(damage)])
+    report, oldest = Report(), index.newest.oldest_segment
+    expected = chain_start = oldest
+    previous: Segment | None = None
+    seen_base, good_base = oldest - 1, 0  # by their first segments
+    for number, read in zip(index.numbers, archive.read_ahead(index.numbers), strict=True):
+        if number > expected:
+            more = f", and so are the next {number - expected - 1}" * (number - expected > 1)
+            report.problems.append(f"{archive.location}/{segment_name(expected)} is missing{more}")
+            previous = None
+        expected = number + 1
+        try:
+            segment = read.result()
+            report.changes += sum(len(page.changes) for _, page in archive.pages(segment))
+            if previous and segment.header.previous:
+                archive.check_link(previous, segment)
+            else:
+                chain_start = number
+        except Damaged as damage:
+            report.problems.append(str(damage))
+            previous = None
+            continue
+        previous, header = segment, segment.header
+        report.segments += 1
+        report.size_bytes += segment.size_bytes
+        show(f"segment {report.segments} of {len(index.numbers)}", report.size_bytes, None)
+        if header.base.first_segment > seen_base:
+            seen_base = header.base.first_segment
+            good_base = seen_base if _verify(archive, header.base, report, show) else good_base
+        if good_base >= chain_start:
+            continues = report.periods and report.periods[-1][1] == header.since_us
+            since_us = report.periods.pop()[0] if continues else header.since_us
+            report.periods.append((since_us, header.time_us))
+    return report
+
+
+def _verify(archive: Archive, base: ArchiveBase, report: Report, show: Show) -> bool:
+    try:
+        archive.verify(base, lambda name, done, _: show(name, report.size_bytes + done, None))
+    except Damaged as damage:
+        report.problems.append(str(damage))
+        return False
+    report.bases += 1
+    report.size_bytes += base.file.size_bytes
+    return True

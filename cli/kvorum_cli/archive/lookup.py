@@ -1,0 +1,149 @@
+"""Find the store, the cluster and the segment for an ARCHIVE argument and a time."""
+
+import importlib.util
+import re
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from kvorum_cli.archive.objects import Archive
+from kvorum_cli.archive.store import Damaged, DirectoryStore, Store
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.views.output import write_note
+from kvorum_proto.archive_pb2 import SegmentHeader
+from kvorum_proto.times import from_microseconds
+from kvorum_proto.user_files import expand_home
+
+CLUSTER = re.compile("[0-9a-f]{32}")
+URL = re.compile(r"[A-Za-z][\w+]+:/")
+S3_URL = re.compile(r"s3://[A-Za-z0-9][\w.-]*(/[^@?#]*)?", re.ASCII)
+
+
+class NotCovered(Stop):
+    """An archive has no state for a time."""
+
+    def __init__(self, line: str) -> None:
+        super().__init__(Exit.REFUSED, f"{line}; 'kvorum backup inspect' lists the periods")
+
+
+def is_archive(location: str) -> bool:
+    """Return whether `location` names an archive, and not a backup file."""
+    is_path = location not in ("", "-")
+    return bool(URL.match(location)) or (is_path and expand_home(location, str).is_dir())
+
+
+def open_store(location: str, *, create: bool = False) -> Store:
+    """Return the store at `location`. With `create`, create a missing directory."""
+    if location not in ("", "-") and not URL.match(location):
+        return DirectoryStore(expand_home(location, write_note), create=create)
+    # The location is not repeated, because it may contain credentials.
+    if not S3_URL.fullmatch(location):
+        raise Stop(
+            Exit.USAGE,
+            "an archive is a directory or s3://BUCKET/PREFIX; put an endpoint in AWS_ENDPOINT_URL, "
+            "and credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        )
+    if not importlib.util.find_spec("obstore"):
+        raise Stop(Exit.USAGE, "an archive in S3 requires obstore: pip install 'kvorum[s3]'")
+    from kvorum_cli.archive.s3_store import S3Store  # optional dependency
+
+    return S3Store(location.rstrip("/"))
+
+
+def open_archives(location: str) -> list[Archive]:
+    """Return the archive of each cluster at `location`, which may end with a cluster id."""
+    store = open_store(location)
+    names = store.names("")
+    if "segments" in names:
+        is_url = URL.match(location)
+        whole = store.location if is_url else Path(store.location).absolute().as_posix()
+        parent, _, name = whole.rpartition("/")
+        store, names = open_store(f"{parent}/"), [name]
+    clusters = [one for one in names if CLUSTER.fullmatch(one) and "segments" in store.names(one)]
+    if not clusters:
+        raise Stop(
+            Exit.USAGE,
+            f"{location} is a directory without an archive; give a backup file, or the ARCHIVE of "
+            "'kvorum backup follow'",
+        )
+    return [Archive(store, cluster) for cluster in sorted(clusters)]
+
+
+def time_text(time_us: int) -> str:
+    """Format a time as ``--to`` accepts it."""
+    return from_microseconds(time_us).isoformat()
+
+
+class Index:
+    """Searches the segments of `archive` that have not expired."""
+
+    def __init__(self, archive: Archive) -> None:
+        self.archive = archive
+        numbers = archive.numbers()
+        newest = archive.first_readable(reversed(numbers))
+        self.newest = (newest or archive.segment(max(numbers, default=1))).header
+        """The last undamaged segment."""
+        self.numbers = numbers[bisect_left(numbers, self.newest.oldest_segment) :]
+
+    def first(
+        self, matches: Callable[[SegmentHeader], bool], numbers: Sequence[int]
+    ) -> SegmentHeader | None:
+        """Return the first undamaged segment that `matches`. All later ones must match too."""
+
+        def is_reached(position: int) -> bool:
+            segment = self.archive.first_readable(numbers[position:])
+            return segment is None or matches(segment.header)
+
+        position = bisect_left(range(len(numbers)), True, key=is_reached)
+        segment = self.archive.first_readable(numbers[position:])
+        return segment.header if segment else None
+
+    def latest(self) -> SegmentHeader:
+        """Return the last segment."""
+        try:
+            return self.archive.segment(self.numbers[-1]).header
+        except Damaged as damage:
+            earlier = time_text(self.newest.time_us)
+            raise Damaged(f"{damage}, or restore an earlier state with --to {earlier}") from None
+
+    def at(self, time_us: int) -> SegmentHeader:
+        """Return the segment that restores `time_us`. Raise `NotCovered` or `Damaged`."""
+        oldest, numbers, following = self.newest.oldest_segment, self.numbers, None
+
+        def is_reached(header: SegmentHeader) -> bool:
+            return header.time_us >= time_us and header.base.first_segment >= oldest
+
+        while last := self.archive.first_readable(reversed(numbers)):
+            start = bisect_left(numbers, last.header.run_start)
+            following = self.first(is_reached, numbers[start:]) or following
+            if following and following.since_us <= time_us:
+                return following
+            numbers = numbers[:start]
+        text = f"{self.archive.location} cannot restore {time_text(time_us)}"
+        if following is None:
+            raise NotCovered(f"{text}: it ends at {time_text(self.latest().time_us)}")
+        since = time_text(following.since_us)
+        if following.number > oldest:
+            before = self.archive.segment(following.number - 1).header
+            if before.base.first_segment >= oldest:
+                raise NotCovered(
+                    f"{text}: it has a gap from {time_text(before.time_us)} to {since}"
+                )
+        raise NotCovered(f"{text}: it starts at {since}")
+
+
+def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
+    """Return the segment for `time_us`, or the latest. Exactly one cluster must have one."""
+    found, misses = [], []
+    for index in map(Index, open_archives(location)):
+        try:
+            found.append((index, index.latest() if time_us is None else index.at(time_us)))
+        except NotCovered as miss:
+            misses.append((index.newest.time_us, miss))
+    if not found:
+        raise max(misses, key=lambda miss: miss[0])[1]
+    # The newest cluster may be an empty one that started after the disks were lost.
+    if len(found) > 1:
+        choices = (f"{i.archive.location} (until {time_text(i.newest.time_us)})" for i, _ in found)
+        raise Stop(Exit.USAGE, f"{location} holds several clusters; give {' or '.join(choices)}")
+    return found[0]

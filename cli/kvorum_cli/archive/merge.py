@@ -1,0 +1,205 @@
+"""Merge a base and its segments into an ordinary backup."""
+
+import sqlite3
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+from typing import BinaryIO
+
+from kvorum_cli.archive.changes import Changes, Record
+from kvorum_cli.archive.objects import Archive, Show, show_nothing
+from kvorum_cli.archive.store import Damaged
+from kvorum_cli.exits import Exit, Stop
+from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.wire.backup_file import (
+    BackupReader,
+    BackupWriter,
+    ItemsBlock,
+    LeasesBlock,
+    encode_item,
+)
+
+BLOCK_BYTES = 1 << 20
+
+
+class _DamagedBase(Damaged):
+    """The base is unusable, but the segments are intact."""
+
+
+@dataclass(frozen=True, slots=True)
+class Merge:
+    """The state at `time_us`, which `target` covers. Temporary files go to `scratch`."""
+
+    archive: Archive
+    target: SegmentHeader
+    time_us: int
+    scratch: Path | None = None
+    show: Show = show_nothing
+
+    def write(self, file: BinaryIO, warn: Callable[[str], None]) -> None:
+        """Write the backup. If the base is damaged, `warn` and start from an earlier one."""
+        base = self.target.base
+        while True:
+            try:
+                with scratch_errors(self.scratch):
+                    self._write(base, BackupWriter(file.write))
+                    return file.flush()
+            except _DamagedBase as damage:
+                before = self.archive.first_readable([base.first_segment - 1])
+                if before is None or not self.archive.segment(base.first_segment).header.previous:
+                    raise
+                warn(f"{damage}; trying the previous full backup")
+                base = before.header.base
+                file.truncate(file.seek(0))
+
+    def _write(self, base: ArchiveBase, writer: BackupWriter) -> None:
+        is_end = self.time_us == self.target.time_us
+        bounds = [
+            SegmentGroup(floor=one.start if is_end else one.floor, cut=one.cut, through=one.through)
+            for one in self.target.groups
+        ]
+        with closing(Changes(bounds, self.time_us, self.scratch)) as changes:
+            catalogs, previous = self._collect(base, changes)
+            try:
+                with self.archive.base(base) as reader:
+                    writer.begin(self._header(reader.header, catalogs))
+                    for saved, records in _groups(reader, changes, base, self.show):
+                        writer.group(self._position(saved, previous))
+                        self._write_group(writer, saved.group, records, changes)
+            except Damaged as damage:
+                raise _DamagedBase(str(damage)) from None
+        writer.finish()
+
+    def _collect(
+        self, base: ArchiveBase, changes: Changes
+    ) -> tuple[list[SegmentHeader], SegmentHeader | None]:
+        """Fill `changes`. Return the last two headers with a catalog, and the last but one.
+
+        The first changes may be in the base already. Applying them again has no effect.
+        """
+        catalogs: list[SegmentHeader] = []
+        previous, done = None, 0
+        for segment in self.archive.chain(base.first_segment, self.target.number):
+            for group, page in self.archive.pages(segment):
+                changes.add(group, page)
+            if segment.header.HasField("catalog"):
+                catalogs = [*catalogs[-1:], segment.header]
+            if segment.header.number < self.target.number:
+                previous = segment.header
+            done += segment.size_bytes
+            self.show("changes", done, max(done, self.target.bytes_since_base))
+        changes.finish()
+        return catalogs, previous
+
+    def _header(self, header: BackupHeader, catalogs: Sequence[SegmentHeader]) -> BackupHeader:
+        header.created_ms = self.time_us // 1000
+        for one in catalogs:
+            header.level = max(header.level, one.catalog.level)
+            header.settings.update(one.catalog.settings)
+            # Changes of users are not dated, and a later mistake must not be restored.
+            if one.number < self.target.number or self.time_us == one.time_us:
+                header.ClearField("users")
+                if one.catalog.HasField("users"):
+                    header.users.CopyFrom(one.catalog.users)
+        return header
+
+    def _position(self, saved: BackupGroup, previous: SegmentHeader | None) -> BackupGroup:
+        end = self.target.groups[saved.group - 1]
+        # Delayed jobs depend on the log time, which stops while the cluster is down.
+        earliest = previous.groups[saved.group - 1].log_time if previous else saved.log_time
+        saved.log_time = max(earliest, end.log_time - (self.target.time_us - self.time_us) // 1000)
+        saved.index += max(0, end.through - saved.revision)
+        saved.revision = end.through
+        return saved
+
+    def _write_group(
+        self, writer: BackupWriter, group: int, records: Iterable[Record], changes: Changes
+    ) -> None:
+        def items() -> Iterator[bytes]:
+            for _, lease, item in records:
+                if lease:
+                    changes.use_lease(group, lease)
+                yield item
+
+        # The leases precede the items, but only the items show which leases still exist.
+        with tempfile.TemporaryFile(dir=self.scratch) as spool:
+            blocks = [(count, spool.write(payload)) for count, payload in _blocks(items())]
+            for count, payload in _blocks(changes.used_leases(group)):
+                writer.leases(count, payload)
+            total = spool.tell()
+            spool.seek(0)
+            for count, size in blocks:
+                writer.items(count, spool.read(size))
+                self.show(f"partition {group}", spool.tell(), total)
+
+
+def replayed_items(
+    archive: Archive, last: SegmentHeader, revisions: Sequence[int]
+) -> Iterator[bytes]:
+    """Yield the encoded items at exactly `revisions`, from the base of `last` and its segments."""
+    bounds = [SegmentGroup(floor=one, cut=one, through=one) for one in revisions]
+    with scratch_errors(None), closing(Changes(bounds, 0, None)) as changes:
+        Merge(archive, last, last.time_us)._collect(last.base, changes)
+        with archive.base(last.base) as reader:
+            for _, records in _groups(reader, changes, last.base, show_nothing):
+                yield from (item for _, _, item in records)
+
+
+@contextmanager
+def scratch_errors(scratch: Path | None) -> Iterator[None]:
+    """Report an I/O error of the temporary files in `scratch`, or in the default directory."""
+    try:
+        yield
+    except (OSError, sqlite3.OperationalError) as error:
+        places = " and ".join(str(one) for one in (scratch, tempfile.gettempdir()) if one)
+        raise Stop(
+            Exit.INPUT_OUTPUT, f"{error}; check the free space in {places}, or set TMPDIR"
+        ) from None
+
+
+def _groups(
+    reader: BackupReader, changes: Changes, base: ArchiveBase, show: Show
+) -> Iterator[tuple[BackupGroup, Iterator[Record]]]:
+    """Yield each group of a base, with its records after `changes`."""
+
+    def records(group: int, blocks: Iterable[object]) -> Iterator[Record]:
+        for block in blocks:
+            if isinstance(block, LeasesBlock):
+                changes.add_base_leases(group, block.leases())
+            elif isinstance(block, ItemsBlock):
+                yield from ((one.key, one.lease, encode_item(*one)) for one in block.items())
+            show("full backup", reader.offset, base.file.size_bytes)
+
+    for group, blocks in groupby(reader.blocks(), lambda _: reader.counts[-1].group):
+        saved, old = next(blocks), records(group, blocks)  # noqa: B031 - consumed in order
+        assert isinstance(saved, BackupGroup), "the reader checks the order"
+        yield saved, (one for one in _overlay(old, changes.records(group)) if one[2])
+
+
+def _overlay(old: Iterator[Record], new: Iterator[Record]) -> Iterator[Record]:
+    pending = next(old, None)
+    for record in new:
+        while pending is not None and pending[0] <= record[0]:
+            if pending[0] != record[0]:
+                yield pending
+            pending = next(old, None)
+        yield record
+    if pending is not None:
+        yield pending
+        yield from old
+
+
+def _blocks(records: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+    count, payload = 0, bytearray()
+    for record in records:
+        count += 1
+        payload += record
+        if len(payload) >= BLOCK_BYTES:
+            yield count, bytes(payload)
+            count, payload = 0, bytearray()
+    if count:
+        yield count, bytes(payload)

@@ -1,0 +1,179 @@
+"""Name, read and verify the objects that belong to one cluster."""
+
+import re
+import secrets
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import BinaryIO
+
+from kvorum_cli.archive.segment_file import SegmentReader
+from kvorum_cli.archive.store import Damaged, Store
+from kvorum_proto.archive_pb2 import ArchiveBase, ArchiveObject, SegmentHeader
+from kvorum_proto.command_pb2 import ChangePage
+from kvorum_proto.wire.backup_file import BackupError, BackupReader
+
+READ_AHEAD = 8
+SUFFIXES = {"bases": "kvb", "bodies": "kvs"}
+
+Show = Callable[[str, int, int | None], None]
+"""Receives an activity, the bytes done and their total if it is known."""
+
+
+def show_nothing(_activity: str, _done: int, _total: int | None) -> None:
+    """Discard the progress."""
+
+
+@dataclass(frozen=True, slots=True)
+class Segment:
+    """A verified segment. `size_bytes` includes its body, but `pages` does not."""
+
+    header: SegmentHeader
+    checksum: bytes
+    size_bytes: int
+    pages: list[tuple[int, bytes]]
+
+
+class Archive:
+    """The folder of the cluster with the hexadecimal id `cluster`. Reads raise `Damaged`."""
+
+    def __init__(self, store: Store, cluster: str) -> None:
+        self.store = store
+        self.cluster = cluster
+        self.location = f"{store.location}/{cluster}"
+
+    def exists(self, name: str) -> bool:
+        """Return whether the object `name` exists."""
+        return self.store.exists(f"{self.cluster}/{name}")
+
+    def numbers(self) -> list[int]:
+        """List the stored segments in order."""
+        names = self.store.names(f"{self.cluster}/segments")
+        return sorted(int(name[:-4]) for name in names if re.fullmatch(r"[0-9]{12}\.kvs", name))
+
+    def add_segment(self, number: int, file: BinaryIO) -> bool:
+        """Store a segment. Return False if another follower was first."""
+        return self.store.create(f"{self.cluster}/{segment_name(number)}", file)
+
+    def add(self, folder: str, number: int, file: BinaryIO, checksum: bytes) -> ArchiveObject:
+        """Store a base or a body, which expires with the segment `number`."""
+        name = f"{folder}/{number:012}-{secrets.token_hex(8)}.{SUFFIXES[folder]}"
+        added = ArchiveObject(name=name, checksum=checksum, size_bytes=file.tell())
+        # The name is unique, so it is taken only if the store's client has retried.
+        self.store.create(f"{self.cluster}/{name}", file)
+        return added
+
+    def delete_before(self, oldest: int) -> int:
+        """Delete the objects that precede the segment `oldest`, and return how many."""
+        names = [segment_name(number) for number in self.numbers() if number < oldest]
+        for folder, suffix in SUFFIXES.items():
+            for name in self.store.names(f"{self.cluster}/{folder}"):
+                found = re.fullmatch(rf"([0-9]{{12}})-[0-9a-f]{{16}}\.{suffix}", name)
+                if found and int(found[1]) < oldest:
+                    names.append(f"{folder}/{name}")
+        for name in names:
+            self.store.delete(f"{self.cluster}/{name}")
+        return len(names)
+
+    def segment(self, number: int) -> Segment:
+        """Read a segment, without its body."""
+        with self._open(segment_name(number)) as (file, name):
+            reader = SegmentReader(file, name)
+            header, pages = reader.header, list(reader.pages())
+        if (header.cluster_id.hex(), header.number) != (self.cluster, number):
+            raise Damaged(
+                f"{name} is misnamed: it is segment {header.number} of the cluster "
+                f"{header.cluster_id.hex()}"
+            )
+        return Segment(header, reader.checksum, reader.offset + header.body.size_bytes, pages)
+
+    def first_readable(self, numbers: Iterable[int]) -> Segment | None:
+        """Return the first undamaged segment among `numbers`."""
+        for number in numbers:
+            with suppress(Damaged):
+                return self.segment(number)
+        return None
+
+    def read_ahead(self, numbers: Iterable[int]) -> Iterator[Future[Segment]]:
+        """Yield the segments in order, and read the following ones meanwhile."""
+        reads: deque[Future[Segment]] = deque()
+        with ThreadPoolExecutor(READ_AHEAD) as pool:
+            for number in numbers:
+                reads.append(pool.submit(self.segment, number))
+                if len(reads) == READ_AHEAD:
+                    yield reads.popleft()
+            yield from reads
+
+    def chain(self, first: int, last: int) -> Iterator[Segment]:
+        """Yield the segments from `first` to `last`, which must continue each other."""
+        previous = None
+        for read in self.read_ahead(range(first, last + 1)):
+            if previous is not None:
+                self.check_link(previous, read.result())
+            yield (previous := read.result())
+
+    def check_link(self, previous: Segment, segment: Segment) -> None:
+        """Verify that `segment` continues `previous`."""
+        if segment.header.previous != previous.checksum:
+            name = f"{self.location}/{segment_name(segment.header.number)}"
+            raise Damaged(f"{name} does not continue the preceding segment; two archives are mixed")
+
+    def pages(self, segment: Segment) -> Iterator[tuple[int, ChangePage]]:
+        """Yield the changes of `segment` by partition, and verify that no revision is missing."""
+        groups = dict(enumerate(segment.header.groups, 1))
+        counts = dict.fromkeys(groups, 0)
+        last = {group: one.after for group, one in groups.items()}
+        for group, payload in self._payloads(segment):
+            page = ChangePage.FromString(payload)
+            revisions = {last[group], *(change.item.mod_revision for change in page.changes)}
+            counts[group] += len(revisions) - 1
+            last[group] = max(revisions)
+            yield group, page
+        for group, one in groups.items():
+            if (last[group], counts[group]) != (one.through, one.through - one.after):
+                name = f"{self.location}/{segment_name(segment.header.number)}"
+                raise Damaged(f"{name} lacks revisions of partition {group}")
+
+    def _payloads(self, segment: Segment) -> Iterator[tuple[int, bytes]]:
+        yield from segment.pages
+        if (body := segment.header.body).name:
+            with self._open(body.name) as (file, name):
+                reader = SegmentReader(file, name)
+                yield from reader.pages()
+            _check_identity(name, reader.checksum, body)
+
+    @contextmanager
+    def base(self, base: ArchiveBase) -> Iterator[BackupReader]:
+        """Open a base. The block must read it to its end."""
+        with self._open(base.file.name) as (file, name):
+            reader = BackupReader(file, name)
+            if reader.header.cluster_id.hex() != self.cluster:
+                raise Damaged(f"{name} is a backup of another cluster")
+            yield reader
+        _check_identity(name, reader.stated_checksum, base.file)
+
+    def verify(self, base: ArchiveBase, show: Show = show_nothing) -> None:
+        """Read a whole base."""
+        with self.base(base) as reader:
+            for _ in reader.blocks():
+                show(base.file.name, reader.offset, base.file.size_bytes)
+
+    @contextmanager
+    def _open(self, name: str) -> Iterator[tuple[BinaryIO, str]]:
+        try:
+            with self.store.open(f"{self.cluster}/{name}") as file:
+                yield file, f"{self.location}/{name}"
+        except BackupError as error:
+            raise Damaged(str(error)) from None
+
+
+def segment_name(number: int) -> str:
+    """Return the name of a segment within the cluster's folder."""
+    return f"segments/{number:012}.kvs"
+
+
+def _check_identity(name: str, checksum: bytes, expected: ArchiveObject) -> None:
+    if checksum != expected.checksum:
+        raise Damaged(f"{name} was replaced: its checksum is not the one that the archive records")

@@ -1,0 +1,119 @@
+"""An archive's storage in S3. The AWS_* environment variables configure it."""
+
+import io
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from typing import Any, BinaryIO
+
+import obstore.store
+from obstore.exceptions import AlreadyExistsError, BaseError
+
+from kvorum_cli.archive.store import EXCLUSIVE_BYTES_MAX, Damaged, StoreFailed
+
+PART_BYTES = 8 << 20
+PARTS_MAX = 9000
+"""S3 accepts 10,000 parts."""
+
+
+class S3Store:
+    """A `Store` at the URL `location`."""
+
+    def __init__(self, location: str) -> None:
+        self.location = location
+        bucket, _, prefix = location.removeprefix("s3://").partition("/")
+        with self._errors():
+            self._store = obstore.store.S3Store(
+                bucket,
+                prefix=prefix or None,
+                # Only an explicit http:// endpoint uses plain HTTP.
+                client_options={"allow_http": True, "timeout": timedelta(minutes=1)},
+                retry_config={"max_retries": 4, "retry_timeout": timedelta(seconds=15)},
+            )
+
+    def names(self, folder: str) -> list[str]:
+        with self._errors():
+            found = self._store.list_with_delimiter(folder or None)
+        paths = [*found["common_prefixes"], *(one["path"] for one in found["objects"])]
+        return [path.rpartition("/")[2] for path in paths]
+
+    def exists(self, name: str) -> bool:
+        with self._errors(), suppress(FileNotFoundError):
+            return bool(self._store.head(name))
+        return False
+
+    def open(self, name: str) -> BinaryIO:
+        with self._errors():
+            try:
+                size = self._store.head(name)["size"]
+            except FileNotFoundError:
+                raise Damaged(f"{self.location}/{name} is missing") from None
+
+        # One request for a large object would time out while the reader is busy.
+        def read(start: int, end: int) -> memoryview:
+            with self._errors():
+                return memoryview(self._store.get_range(name, start=start, end=end))
+
+        return io.BufferedReader(_Ranges(read, size), min(size + 1, PART_BYTES))
+
+    def create(self, name: str, file: BinaryIO) -> bool:
+        size = file.seek(0, os.SEEK_END)
+        file.seek(0)
+        with self._errors(), suppress(AlreadyExistsError):
+            if size <= EXCLUSIVE_BYTES_MAX:
+                self._store.put(name, file.read(), mode="create")
+            else:
+                part_bytes = max(PART_BYTES, size // PARTS_MAX)
+                self._store.put(name, file, chunk_size=part_bytes, max_concurrency=3)
+            return True
+        return False
+
+    def delete(self, name: str) -> None:
+        with self._errors(), suppress(FileNotFoundError):
+            self._store.delete(name)
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (BaseError, OSError, ValueError) as error:
+            raise StoreFailed(self.location, reason_of(str(error))) from None
+
+
+def reason_of(message: str) -> str:
+    """Summarize an error of obstore, without credentials. A response body may repeat them.
+
+    >>> reason_of("403: <Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>AKIA1")
+    'the store responded with InvalidAccessKeyId; check the bucket and the AWS_* variables'
+    """
+    remedy = "check the bucket and the AWS_* variables"
+    if code := re.search(r"<Code>(\w+)</Code>|status code: (\d+[ \w]*)(?!(?s:.*)<Code>)", message):
+        return f"the store responded with {code[1] or code[2]}; {remedy}"
+    line = message.partition("\n")[0]
+    cause = re.search(r'message: "([^"]+)"|(InvalidCertificate|TimedOut|dns error)', message)
+    if url := re.search(r"(https?://)(?:\S*@)?([^/?\s]+)", line):
+        line = f"a request to {url[1]}{url[2]} failed"
+        line += f" ({cause[1] or cause[2]})" if cause else ""
+    for name, value in os.environ.items():
+        if value and re.fullmatch("AWS_.*(KEY|KEY_ID|TOKEN|BASE64)", name):
+            line = line.replace(value, f"${name}")
+    return f"{line}; {remedy}"
+
+
+class _Ranges(io.RawIOBase):
+    def __init__(self, read: Callable[[int, int], memoryview], size: int) -> None:
+        self._read = read
+        self._size = size
+        self._offset = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        end = min(self._size, self._offset + len(buffer))
+        data = self._read(self._offset, end) if self._offset < end else b""
+        buffer[: len(data)] = data
+        self._offset += len(data)
+        return len(data)

@@ -1,0 +1,59 @@
+"""The file format of a segment. It has the preamble and the blocks of a backup file.
+
+A HEADER block (a ``SegmentHeader``) is followed by CHANGES blocks and an empty TRAILER. A CHANGES
+block holds a ``ChangePage``, and its count is the number of the partition.
+"""
+
+from collections.abc import Iterator
+from typing import BinaryIO
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_proto.archive_pb2 import SegmentHeader
+from kvorum_proto.command_pb2 import ChangePage
+from kvorum_proto.wire.backup_file import PREAMBLE, BlockKind, BlockReader, BlockWriter
+
+MAGIC = b"\x93KVOSEG\n"
+FORMAT = 1
+
+
+class SegmentWriter(BlockWriter):
+    """Writes a segment to `file`."""
+
+    def __init__(self, file: BinaryIO, header: SegmentHeader) -> None:
+        super().__init__(file.write)
+        self._preamble(MAGIC, FORMAT)
+        self._block(BlockKind.HEADER, 0, header.SerializeToString())
+
+    def page(self, group: int, page: ChangePage) -> None:
+        """Append the next changes of `group`."""
+        self._block(BlockKind.CHANGES, group, page.SerializeToString())
+
+    def finish(self) -> bytes:
+        """Write the trailer, and return the checksum."""
+        self._block(BlockKind.TRAILER, 0, b"")
+        return self._digest
+
+
+class SegmentReader(BlockReader):
+    """Reads a segment. Raises `CorruptBackup`, or `Stop` for a newer format."""
+
+    def __init__(self, file: BinaryIO, name: str) -> None:
+        preamble = file.read(PREAMBLE.size)
+        super().__init__(file, name, preamble, None)
+        if len(preamble) < PREAMBLE.size or not preamble.startswith(MAGIC):
+            raise self._corrupt(0, "it is not a segment")
+        # The first digest covers the preamble, so corruption is not taken for a newer format.
+        _, _, payload = self._read_block()
+        if (found := PREAMBLE.unpack(preamble)[1]) > FORMAT:
+            raise Stop(Exit.REFUSED, f"{name} has archive format {found}; upgrade kvorum")
+        self.header = self._parsed(SegmentHeader, payload, PREAMBLE.size)
+        self.checksum = b""
+        """Known when `pages` is exhausted."""
+
+    def pages(self) -> Iterator[tuple[int, bytes]]:
+        """Yield each encoded page with its partition."""
+        while (block := self._read_block())[0] == BlockKind.CHANGES:
+            yield block[1:]
+        if block[0] != BlockKind.TRAILER or self._file.read(1):
+            raise self._corrupt(self.offset, "the segment does not end with its trailer")
+        self.checksum = self._digest

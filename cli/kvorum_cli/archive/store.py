@@ -1,0 +1,109 @@
+"""The storage of an archive, and its implementation for a directory."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO, Protocol
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.new_file import staged_file, sync_directory
+
+EXCLUSIVE_BYTES_MAX = 4 << 20
+"""A larger object needs a unique name, because a multipart upload is not conditional."""
+
+
+class StoreFailed(Stop):
+    """The store is unreachable or has rejected a request."""
+
+    def __init__(self, location: str, reason: object) -> None:
+        super().__init__(Exit.INPUT_OUTPUT, f"cannot access {location}: {reason}")
+
+
+class Damaged(Stop):
+    """An object is missing, corrupt or not the expected one."""
+
+    def __init__(self, line: str) -> None:
+        super().__init__(Exit.REFUSED, line)
+
+
+class Store(Protocol):
+    """Named objects. The methods block, are thread-safe, and raise `StoreFailed`."""
+
+    location: str
+
+    def names(self, folder: str) -> list[str]:
+        """List the objects and folders that are directly in `folder`."""
+        ...
+
+    def exists(self, name: str) -> bool:
+        """Return whether the object exists."""
+        ...
+
+    def open(self, name: str) -> AbstractContextManager[BinaryIO]:
+        """Open an object for sequential reading. Raise `Damaged` if it is missing."""
+        ...
+
+    def create(self, name: str, file: BinaryIO) -> bool:
+        """Store the whole `file` atomically and durably. Return False if the name is taken."""
+        ...
+
+    def delete(self, name: str) -> None:
+        """Delete the object if it exists."""
+        ...
+
+
+class DirectoryStore:
+    """A `Store` on a file system with hard links."""
+
+    def __init__(self, root: Path, *, create: bool = False) -> None:
+        self.location = str(root)
+        self._root = root
+        if create:
+            with self._errors():
+                root.mkdir(0o700, parents=True, exist_ok=True)
+
+    def names(self, folder: str) -> list[str]:
+        with self._errors():
+            self._root.stat()
+            with suppress(FileNotFoundError):
+                return os.listdir(self._root / folder)
+        return []
+
+    def exists(self, name: str) -> bool:
+        with self._errors():
+            return (self._root / name).exists()
+
+    def open(self, name: str) -> BinaryIO:
+        with self._errors():
+            try:
+                return (self._root / name).open("rb")
+            except FileNotFoundError:
+                raise Damaged(f"{self.location}/{name} is missing") from None
+
+    def create(self, name: str, file: BinaryIO) -> bool:
+        file.seek(0)
+        with self._errors():
+            # The root is not created again: its disk may have been unmounted.
+            for folder in reversed(Path(name).parents[:-1]):
+                with suppress(FileExistsError):
+                    (self._root / folder).mkdir(0o700)
+                    sync_directory(self._root / folder.parent)
+            try:
+                with staged_file(self._root / name, self._root, os.link) as opened:
+                    shutil.copyfileobj(file, opened)
+            except FileExistsError:
+                return False
+        return True
+
+    def delete(self, name: str) -> None:
+        with self._errors():
+            (self._root / name).unlink(missing_ok=True)
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise StoreFailed(self.location, error.strerror or error) from None

@@ -1,0 +1,187 @@
+"""``kvorum backup follow``, and what other commands need to read an archive."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from itertools import pairwise
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from kvorum import AsyncClient
+from kvorum._cluster.change_feed import ChangeFeed
+from kvorum_cli.archive.follower import Follower, Options
+from kvorum_cli.archive.inspection import Report, inspect_archive
+from kvorum_cli.archive.lookup import locate, open_archives, open_store, time_text
+from kvorum_cli.archive.merge import Merge
+from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.settings import Command, Seconds, call, settings
+from kvorum_cli.signals import handling_signals
+from kvorum_cli.views.output import write_json, write_line, write_note
+from kvorum_cli.views.table import human_size
+from kvorum_proto.times import to_microseconds
+from kvorum_proto.user_files import scratch_near
+
+KEEP_SECONDS_MAX = 36_500 * 86_400
+
+
+def _parse_keep(context: click.Context, parameter: click.Parameter, value: str) -> float:
+    seconds = Seconds(KEEP_SECONDS_MAX).convert(value, parameter, context)
+    # Taken as seconds, "--keep 30" would delete a month of backups.
+    if not value.strip()[-1].isalpha():
+        raise click.BadParameter(f"{value} has no unit; give one, as in 30d or 12h")
+    return seconds
+
+
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum backup follow /mnt/backups/prod
+    kvorum backup follow s3://backups/prod --keep 90d
+    """,
+)
+@click.argument("archive")
+@click.option(
+    "--keep",
+    default="30d",
+    callback=_parse_keep,
+    metavar="DURATION",
+    help="How far back the archive must reach. [30d]",
+)
+@click.option(
+    "--interval",
+    type=Seconds(300),
+    default=10,
+    metavar="DURATION",
+    help="Time between two saves of the changes. [10s]",
+)
+def follow(archive: str, keep: float, interval: float) -> None:
+    """Back up continuously to ARCHIVE.
+
+    Saves a daily full backup and all changes, so that any time can be restored. Runs until SIGTERM
+    or Ctrl-C. ARCHIVE is a directory or s3://BUCKET/PREFIX. S3 is configured with
+    AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
+    """
+    store = open_store(archive, create=True)
+
+    async def run(client: AsyncClient) -> None:
+        options = Options(keep, interval, _report, progress_bar)
+        await (await Follower.connect(client, store, options)).run()
+
+    async def run_until_signal(client: AsyncClient) -> None:
+        task = asyncio.create_task(run(client))
+        with (
+            handling_signals((signal.SIGINT, signal.SIGTERM), lambda _: task.cancel()),
+            suppress(asyncio.CancelledError),
+        ):
+            await task
+
+    call(run_until_signal)
+
+
+def _report(event: str, text: str) -> None:
+    now = time_text(int(time.time()) * 1_000_000)
+    if settings().json:
+        write_json({"time": now, "event": event, "message": text})
+    else:
+        write_line(f"{now} {'warning: ' * (event in ('warning', 'retrying'))}{text}")
+    sys.stdout.flush()
+
+
+@click.command(cls=Command, examples="kvorum backup unfollow")
+def unfollow() -> None:
+    """Stop reporting the lag of a retired archive.
+
+    Stop all followers first. The archive is not changed.
+    """
+
+    async def run(client: AsyncClient) -> None:
+        feed = ChangeFeed(client)
+        await feed.connect()
+        await feed.record(0, 0)
+
+    call(run)
+    if settings().json:
+        write_json({"following": False})
+    else:
+        write_line("the cluster no longer expects a continuous backup")
+
+
+@dataclass(frozen=True, slots=True)
+class ArchivedState:
+    """A backup `file` of `time`. `last_revision` is the highest in the whole archive."""
+
+    file: BinaryIO
+    time: str
+    last_revision: int
+
+
+@contextmanager
+def archived_state(
+    location: str, to: int | datetime | None, near: Path | None = None
+) -> Iterator[ArchivedState]:
+    """Yield the state at `to`, or the latest, in a temporary file beside `near`."""
+    if isinstance(to, int):
+        raise click.UsageError(f"with an archive, --to must be a time; write a Unix time as @{to}")
+    time_us = None if to is None else to_microseconds(to)
+    index, target = locate(location, time_us)
+    time_us, scratch = time_us or target.time_us, near and scratch_near(near)
+    with tempfile.TemporaryFile(dir=scratch) as file:
+        with progress_bar("reading") as show:
+            merge = Merge(index.archive, target, time_us, scratch, show)
+            merge.write(file, lambda text: write_note(f"warning: {text}"))
+        file.seek(0)
+        if isinstance(file.raw, io.FileIO):
+            file.raw.name = f"{location} at {time_text(time_us)}"  # for error messages
+        last_revision = max(one.through for one in index.newest.groups)
+        yield ArchivedState(file, time_text(time_us), last_revision)
+
+
+def show_archive(location: str) -> None:
+    """Verify an archive and print its periods. Raise Stop if it is damaged."""
+    with progress_bar("reading") as show:
+        reports = {one: inspect_archive(one, show) for one in open_archives(location)}
+    if settings().json:
+        clusters = [_json(one.cluster, report) for one, report in reports.items()]
+        write_json({"archive": location, "clusters": clusters})
+    else:
+        write_line("\n\n".join("\n".join(_lines(a.location, one)) for a, one in reports.items()))
+    if problems := [problem for report in reports.values() for problem in report.problems]:
+        raise Stop(Exit.REFUSED, f"the archive is damaged: {problems[0]}")
+
+
+def _gaps(report: Report) -> list[tuple[int, int]]:
+    pairs = pairwise(sorted(report.periods))
+    return [(end, start) for (_, end), (start, _) in pairs if end < start]
+
+
+def _json(cluster: str, report: Report) -> dict[str, object]:
+    spans = {
+        name: [{"from": time_text(start), "to": time_text(end)} for start, end in pairs]
+        for name, pairs in (("periods", report.periods), ("gaps", _gaps(report)))
+    }
+    return {"cluster_id": cluster, **asdict(report), **spans}
+
+
+def _lines(location: str, report: Report) -> Iterator[str]:
+    condition = "damaged" if report.problems else "undamaged"
+    yield f"{location}: {condition}, {human_size(report.size_bytes)}"
+    yield (
+        f"contents    full backups: {report.bases:,}, segments: {report.segments:,}, "
+        f"changes: {report.changes:,}"
+    )
+    spans = [(*one, "restorable") for one in report.periods]
+    for start, end, kind in sorted(spans + [(*one, "gap") for one in _gaps(report)]):
+        yield f"{kind:<11} {time_text(start)} to {time_text(end)}"
+    yield from (f"damage      {problem}" for problem in report.problems)
