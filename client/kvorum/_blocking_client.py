@@ -146,6 +146,7 @@ class Client(Blocking[AsyncClient]):
     list_level = iterating(AsyncClient.list_level)
     history = blocking(AsyncClient.history)
     revert = blocking(AsyncClient.revert)
+    restore_point = blocking(AsyncClient.restore_point)
     apply_revert = blocking(AsyncClient.apply_revert)
     count = blocking(AsyncClient.count)
     watch = plain(AsyncClient.watch, BlockingWatch)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
+from datetime import datetime
 from typing import Literal, SupportsIndex, TypeVar
 
 from kvorum._core import scan as _scan
@@ -209,6 +210,28 @@ class KeyValue:
         message.key = as_key(key)
         message.previous = previous
         return await _write(self._caller, message.key, batch, DELETE, fences, timeout)
+
+    async def restore_point(
+        self, *, prefix: Bytes = b"", timeout: Duration | None = None
+    ) -> int | datetime:
+        """Return the present as a target for `revert`, regardless of this machine's clock.
+
+        Args:
+            prefix: The keys that may be reverted.
+            timeout: The deadline in seconds.
+
+        Returns:
+            A revision, or the cluster's time if the prefix spans partitions.
+
+        Example::
+
+            point = await kv.restore_point(prefix="trial/")
+            await kv.put("trial/color", "red")
+            assert (await kv.revert(prefix="trial/", to=point)).deleted == 1
+        """
+        first, range_end = range_of(None, None, prefix)
+        timeline = await Timeline.of(self._caller, first, range_end, timeout, "restore_point")
+        return await timeline.restore_point()
 
     async def delete_range(
         self,

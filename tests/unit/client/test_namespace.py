@@ -177,7 +177,7 @@ NAMESPACED = {
     *("transaction", "run_transaction", "lease", "lease_info"),
     *("lock", "read_write_lock", "semaphore", "election", "queue", "party", "locks", "break_lock"),
     *("barrier", "double_barrier", "typed", "run_as_leader", "list_level", "history"),
-    *("revert", "apply_revert"),
+    *("revert", "apply_revert", "restore_point"),
 }
 CLUSTER_WIDE = {
     *("close", "endpoints", "status", "cluster_status", "compare_states", "backup", "compact"),
