@@ -976,18 +976,20 @@ class TokenRenewal(_message.Message):
     def __init__(self, claims: _Optional[bytes] = ..., end: _Optional[int] = ...) -> None: ...
 
 class AuthState(_message.Message):
-    __slots__ = ("enabled", "token_key", "last_number", "version", "kept_owners")
+    __slots__ = ("enabled", "token_key", "last_number", "version", "kept_owners", "removed_users")
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     TOKEN_KEY_FIELD_NUMBER: _ClassVar[int]
     LAST_NUMBER_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     KEPT_OWNERS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_USERS_FIELD_NUMBER: _ClassVar[int]
     enabled: bool
     token_key: bytes
     last_number: int
     version: int
     kept_owners: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ...) -> None: ...
+    removed_users: _containers.RepeatedCompositeFieldContainer[User]
+    def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ..., kept_owners: _Optional[_Iterable[int]] = ..., removed_users: _Optional[_Iterable[_Union[User, _Mapping]]] = ...) -> None: ...
 
 class Query(_message.Message):
     __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "history", "time", "changes", "backup_header", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")

@@ -98,6 +98,8 @@ RAISED_LIMITS_LEVEL: Final = 7
 """The limits of the cluster can be raised."""
 RELAY_LEVEL: Final = 7
 """Nodes relay the calls of clients to other members."""
+REMOVED_NAMES_LEVEL: Final = 7
+"""The names of removed users are kept."""
 SWEEP_BUDGET_LEVEL: Final = 7
 """A sweep leaves ``range_keys_max`` to the other deletes of its txn, and is limited in bytes."""
 UNDO_HISTORY_LEVEL: Final = 7

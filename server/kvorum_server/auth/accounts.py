@@ -15,6 +15,7 @@ from kvorum_proto.command_pb2 import (
     ChangeRole,
     Grant,
     PasswordHash,
+    RemoveUser,
     RevokeCertificate,
     RevokedCertificate,
     Role,
@@ -22,7 +23,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
     User,
 )
-from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL, USERS_LEVEL
+from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL, REMOVED_NAMES_LEVEL, USERS_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
 
@@ -32,6 +33,7 @@ M = TypeVar("M", User, Role, AuthState)
 CAPABILITIES = ("members", "backup", "users", "status")
 
 USERS_MAX = 10_000
+REMOVED_USERS_MAX = 1000
 ROLES_MAX = 1000
 GRANTS_MAX = 1000
 """Maximum number of grants per role."""
@@ -116,6 +118,11 @@ class AccountTable:
         """Return the name of the user with this numeric id, or None if the user does not exist."""
         return next((user.name for user in self.users.values() if user.number == number), None)
 
+    def author_name(self, number: int) -> str:
+        """Return the name of a current or removed user, or ``#7`` if it is unknown."""
+        removed = (user.name for user in self.state.removed_users if user.number == number)
+        return self.name_of(number) or next(removed, f"#{number}")
+
     # --- Commands ---
 
     def change(self, submission: Submission, index: int, *, level: int = USERS_LEVEL) -> None:
@@ -128,12 +135,7 @@ class AccountTable:
             case "set_password":
                 self._set_password(submission.set_password, index, level)
             case "remove_user":
-                users = dict(self.users)
-                removed = users.pop(submission.remove_user.name, None)
-                self._replace(users, self.roles)
-                if removed is not None and submission.remove_user.keep_leases:
-                    self.state = _copy(self.state)
-                    self.state.kept_owners.append(removed.number)
+                self._remove_user(submission.remove_user, level)
             case "add_role":
                 self._add_role(submission.add_role.name)
             case "remove_role":
@@ -174,6 +176,20 @@ class AccountTable:
             user.password.CopyFrom(command.password)
         self.state = _changed(self.state, last_number=user.number)
         self.users = {**self.users, user.name: user}
+
+    def _remove_user(self, command: RemoveUser, level: int) -> None:
+        users = dict(self.users)
+        removed = users.pop(command.name, None)
+        self._replace(users, self.roles)
+        if removed is None:
+            return
+        self.state = _copy(self.state)
+        if command.keep_leases:
+            self.state.kept_owners.append(removed.number)
+        if level >= REMOVED_NAMES_LEVEL:
+            self.state.removed_users.add(name=removed.name, number=removed.number)
+            if len(self.state.removed_users) > REMOVED_USERS_MAX:
+                del self.state.removed_users[0]
 
     def _set_password(self, command: SetPassword, index: int, level: int) -> None:
         user = _copy(self._user(command.name))

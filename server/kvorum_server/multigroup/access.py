@@ -284,11 +284,9 @@ class Access:
         return [] if accounts is None or user is None else accounts.roles_of(user)
 
     def name_of(self, number: int) -> str:
-        """Return the name of the user with the id `number`. For a removed user, return the id in
-        the form ``#7``. For the id 0, which means no user, return an empty string.
-        """
+        """Return the name of a current or removed user, or an empty string for `number` 0."""
         accounts = self._accounts
-        return "" if accounts is None or not number else accounts.name_of(number) or f"#{number}"
+        return "" if accounts is None or not number else accounts.author_name(number)
 
     def user(self, name: str) -> User | None:
         """Return the user called `name`, or None."""

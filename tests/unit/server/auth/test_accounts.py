@@ -17,7 +17,7 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.passwords import hash_password, verify_password
-from kvorum_server.auth.accounts import AccountTable
+from kvorum_server.auth.accounts import REMOVED_USERS_MAX, AccountTable
 from kvorum_server.auth.tokens import Identity, InvalidToken, make_token, read_token
 from kvorum_server.state_machine import CatalogRejection
 
@@ -228,3 +228,13 @@ def test_modified_token_is_rejected(guarded: Cluster) -> None:
         other = "A" if token[position] != "A" else "B"
         with pytest.raises(InvalidToken):
             read_token(guarded.accounts, token[:position] + other + token[position + 1 :], 1)
+
+
+@pytest.mark.parametrize(("level", "name"), [(6, "#2"), (7, "user2")])
+def test_latest_removed_users_keep_their_names_from_level_7(level: int, name: str) -> None:
+    table = AccountTable()
+    for number in range(1, REMOVED_USERS_MAX + 2):
+        table.change(Submission(add_user=AddUser(name=f"user{number}")), 1, level=level)
+        table.change(Submission(remove_user=RemoveUser(name=f"user{number}")), 1, level=level)
+    assert (table.author_name(1), table.author_name(2)) == ("#1", name)
+    assert table.name_of(2) is None, "the tokens of a removed user stay invalid"
