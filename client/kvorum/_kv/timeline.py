@@ -177,11 +177,12 @@ class Timeline:
         keys_only: bool = False,
         transactions_only: bool = False,
         started_until_us: int = 0,
+        allow_compacted: bool = False,
     ) -> AsyncIterator[HistoryEvent]:
         """Yield the retained changes in `group`, newest first.
 
-        With the revision `after`, yield all later changes or raise `Compacted`. The revision
-        `until` is an inclusive upper bound, unless it is 0.
+        With the revision `after`, yield all later changes or raise `Compacted`, unless
+        `allow_compacted`. The revision `until` is an inclusive upper bound, unless it is 0.
         """
         query, count = Query(), 0
         request, route = query.history, self.caller.dispatcher.route(group)
@@ -191,7 +192,7 @@ class Timeline:
         request.until_revision, request.limit = until, limit
         while True:
             page = await self.caller.query(route, query, HISTORY, self.timeout)
-            if 0 < after < page.compacted_revision:
+            if 0 < after < page.compacted_revision and not allow_compacted:
                 raise Compacted(
                     f"revision {after} was compacted while it was read", page.compacted_revision
                 )

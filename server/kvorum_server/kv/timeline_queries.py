@@ -1,6 +1,5 @@
 """Lists the changes of a range, and finds the revision at a wall-clock time. See ``timeline``."""
 
-import struct
 from bisect import bisect_right
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -18,14 +17,12 @@ from kvorum_server.config import Config
 from kvorum_server.kv.commands.locks import TO_THE_END
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import EVENT_KEY, REVISION_MAX, events, mod_revision
+from kvorum_server.kv.versions.event_search import CURSOR, EventSearch
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
 from kvorum_server.kv.versions.scan import READ_ROWS, Budget
 from kvorum_server.kv.versions.timeline import STEP_US_MAX, trailer_of
-from kvorum_server.storage.engine import ROW_BYTES, Engine
+from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_end, table_prefix
-
-CURSOR = struct.Struct(">10sI")
-"""The key of an event row, and the number of its events that remain to be listed."""
 
 
 class Moment(NamedTuple):
@@ -70,18 +67,19 @@ class TimelineQueries:
         versions, first, range_end = self._versions, query.key, query.range_end
         range_end = range_end or first + b"\x00"
         is_open = query.range_end == TO_THE_END
-        # Every key of a prefix's range, or a single key, contains these bytes.
+        # Every key of a prefix's range contains these bytes.
         common = first[:-1] if not is_open and range_end.startswith(first[:-1]) else b""
         oldest = max(versions.compacted_revision, query.after_revision)
         newest = query.until_revision if query.until_revision > 0 else REVISION_MAX
         budget, rows_left = Budget(self._config), self._config.scan_slice_rows
         values, current = versions.values(self._engine), table_prefix(versions.space, Table.CURRENT)
-        for name, row, remaining in self._rows_before(query.cursor, oldest, newest):
+        search = EventSearch(self._engine, versions.space, query, rows_left)
+        for name, row, remaining, cost in search.rows(oldest, min(newest, versions.revision)):
             if rows_left <= 0:
                 page.cursor = CURSOR.pack(name, remaining)
                 return
-            rows_left -= 1 + len(row) // ROW_BYTES
-            if common not in row:
+            rows_left -= cost
+            if (common if query.range_end else first) not in row:
                 continue
             trailer = trailer_of(row)
             rows_left -= 1 + len(trailer.authors)
@@ -108,21 +106,6 @@ class TimelineQueries:
                     return
                 change = page.changes.add(time_us=trailer.time_us, author=author)
                 fill_item(change.item, key, version, keys_only=query.keys_only)
-
-    def _rows_before(
-        self, cursor: bytes, oldest: int, newest: int
-    ) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield the key, the value and the number of unlisted events of each row, newest first."""
-        start = self._prefix + EVENT_KEY.pack(min(oldest + 1, REVISION_MAX), 0)
-        last, remaining = CURSOR.unpack(cursor) if cursor else (b"", 0)
-        end = self._prefix + last + b"\x00" if cursor else self._end
-        if newest < self._versions.revision:
-            entry = self._moment(newest).revision
-            end = min(end, self._prefix + EVENT_KEY.pack(entry + 1, 0))
-        if start < end:
-            for key, row in self._engine.scan(start, end, reverse=True):
-                name = key[PREFIX_BYTES:]
-                yield name, row, remaining if name == last else len(row)
 
     def revision_at(self, query: TimeQuery) -> Result:
         """Return the revision that was current at ``query.time_us``, unless that is uncertain."""
