@@ -18,6 +18,7 @@ from tests.kit.cluster import UNREACHABLE, free_ports, running_cluster
 
 ROOT = Path(__file__).resolve().parents[3]
 DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
+TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.+-]+")
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -85,7 +86,7 @@ async def test_shell_and_python_walkthroughs_match_the_docs(
         await cluster.leader()
         for command, expected in commands:
             shown = await asyncio.to_thread(run, command, cluster.endpoints, tmp_path)
-            assert shown == expected, f"$ {command}"
+            assert TIME.sub("TIME", shown) == TIME.sub("TIME", expected), f"$ {command}"
         code = tour_block(program, "python")
         assert DEFAULT_ENDPOINTS in code
         local = code.replace(DEFAULT_ENDPOINTS, cluster.endpoints)
