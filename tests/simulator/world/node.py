@@ -101,6 +101,8 @@ class Node:
         self._generator = random.Random(f"{seed} machine {number}")
         self.disk = SimulatedDisk(random.Random(f"{seed} disk {number}"), DEFAULT_CAPACITY_BYTES)
         self.engine = SimulatedEngine(random.Random(f"{seed} engine {number}"))
+        self.wall_offset = 0
+        """The seconds by which the wall clock is ahead of `clock`."""
         self._clock_base = 0
         self._clock_rate = 1.0
         self._deferred: deque[Action] = deque()
@@ -423,7 +425,7 @@ class Node:
 
     def _turn(self) -> None:
         waited = self.engine.waited
-        effects = self.core.turn(self.clock(), wall_us=int(self.clock() * 1e6))
+        effects = self.core.turn(self.clock(), wall_us=int((self.clock() + self.wall_offset) * 1e6))
         blocked = int((self.engine.waited - waited) * SECOND)
         self.world.observer.turn_finished(self, effects)
         duration = self._delay(int(self.world.options.turn_mean * self.slowness)) + blocked

@@ -191,7 +191,9 @@ def test_time_with_a_wrong_clock_is_correct_or_rejected(error, entries):
     harness = dated(*(time + error * (time in (30, 40)) for time in true_times))
     for seconds in range(11, 65):
         expected = 1 + sum(time <= seconds for time in true_times)
-        assert resolve(harness, seconds, 65).revision in (0, expected), seconds
+        found = resolve(harness, seconds, 65)
+        assert found.revision in (0, expected), seconds
+        assert found.revision or 0 < found.earliest_revision <= expected <= found.latest_revision
 
 
 def test_time_before_or_after_a_clock_that_was_a_day_ahead_resolves():

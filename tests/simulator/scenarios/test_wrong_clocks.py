@@ -1,0 +1,62 @@
+"""Reverts to a time, with misdated writes and with a long history."""
+
+import asyncio
+
+import pytest
+
+from kvorum import InvalidRequest
+from kvorum._kv.timeline import Timeline
+from kvorum._transactions.snapshots import past
+from kvorum_proto.times import to_microseconds
+from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client
+
+DAY = 86_400
+KEYS = [f"app/{number}" for number in range(12)]
+
+
+@pytest.mark.parametrize("error", [DAY, -DAY])
+@pytest.mark.parametrize("position", [0, 1], ids=["before the target", "after it"])
+def test_misdated_write_blocks_only_reverts_that_select_its_key(error, position):
+    async def program(process):
+        async with process.client() as kv:
+            await kv.put_many(dict.fromkeys(KEYS, "old"))
+            for step in range(2):
+                await asyncio.sleep(10)
+                if step == position:
+                    node.wall_offset += error
+                    await kv.put("other", "")
+                    node.wall_offset -= error
+                else:
+                    point = await kv.restore_point()
+            await kv.delete_range(prefix="app/")
+            assert (await kv.revert(prefix="app/", to=point)).restored == len(KEYS)
+            with pytest.raises(InvalidRequest, match=r"wrong clock.*choose another time"):
+                await kv.revert(prefix="o", to=point)
+
+    with quiet_cluster(partitions=4) as setup:
+        (node,) = setup.cluster.members
+        node.wall_offset = 10 * DAY
+        setup.enter(program).start()
+
+
+def test_past_inside_a_transaction_does_not_fetch_later_changes():
+    fetched = []
+
+    class Recording(Timeline):
+        async def changes(self, group, **options):
+            async for change in super().changes(group, **options):
+                fetched.append(change.time_us)
+                yield change
+
+    async def program(kv):
+        for value in "123":
+            async with kv.transaction() as t:
+                for key in KEYS:
+                    t.put(key, value)
+            await asyncio.sleep(20)
+        middle = min(one.time for one in await kv.history(prefix="app/", limit=100))
+        timeline = await Recording.of(kv._caller, b"app/", b"app0", None, "test")
+        assert [item.value async for item in await past(timeline, middle)] == [b"1"] * len(KEYS)
+        assert max(fetched) < to_microseconds(middle) + 10_000_000
+
+    run_client(program)
