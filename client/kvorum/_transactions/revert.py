@@ -199,7 +199,7 @@ class RevertMethods(KeyValue):
                         else:
                             t.put(key, value)
                 break
-            unchanged = []
+            unchanged, reverted = [], []
             for start in range(0, len(rows), READ_KEYS_MAX):
                 step = rows[start : start + READ_KEYS_MAX]
                 items = await self.get_many([row[1] for row in step], timeout=timeout)
@@ -211,6 +211,11 @@ class RevertMethods(KeyValue):
                     # An interrupted attempt may have written the key.
                     elif (item.value if item else None) != value or (item and item.lease):
                         conflicts.append(key)
+                    else:
+                        reverted.append(key)
+            if is_atomic and unchanged and not conflicts:
+                # An atomic attempt writes all keys, so another transaction wrote these.
+                conflicts = reverted
             rows = unchanged
         return conflicts
 

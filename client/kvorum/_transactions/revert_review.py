@@ -13,7 +13,7 @@ from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.times import from_microseconds, to_microseconds
 
 REVIEWED_KEYS_MAX = 100_000
-"""Bounds the memory of a preview."""
+"""Bounds the memory and the duration of a preview."""
 BULK_GAP_US = 1_000_000
 BULK_WRITES_MIN = 10
 
@@ -57,7 +57,7 @@ async def review(plan: Revert, timeline: Timeline, selection: Selection, is_back
     is_change, rewritten = False, set[bytes]()
     # The plan is complete, so a compaction only shortens the review.
     with suppress(Compacted):
-        async for change in changes_around(timeline, target_us):
+        async for change in changes_around(timeline, target_us, latest=REVIEWED_KEYS_MAX):
             key, revision, time_us = change.item.key, change.item.mod_revision, change.time_us
             if not time_us or key not in selection:
                 continue

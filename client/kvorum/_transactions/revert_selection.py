@@ -44,7 +44,7 @@ class Selection:
         elif everything:
             prefix = b""
         elif patterns:
-            prefix = re.split(rb"[*?[]", os.path.commonprefix(patterns))[0]  # noqa: RUF071
+            prefix = re.split(rb"[*?[]", os.path.commonprefix(patterns) or b"")[0]  # noqa: RUF071
             if not prefix:
                 raise InvalidRequest(
                     "the patterns have no common prefix; also give a prefix, or select everything"
@@ -68,6 +68,6 @@ class Selection:
 def _patterns(given: Patterns, name: str) -> list[bytes]:
     if given is None:
         return []
-    if isinstance(given, str | bytes | bytearray | memoryview):
+    if isinstance(given, str | bytes | bytearray):
         return [as_key(given, name)]
     return [as_key(one, name) for one in given]

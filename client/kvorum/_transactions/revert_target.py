@@ -1,14 +1,16 @@
 """Validate the target of a revert, and convert between its revision and its time."""
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
-from kvorum._core.results import GET, TIME
+from kvorum._core.results import GET
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.timeline import Timeline, as_point
 from kvorum._types import Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
-from kvorum_proto.times import from_microseconds, to_microseconds
+from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
 
 UNIX_TIMES = range(10**9, 10**13)
 """Numbers that may be a time in seconds or milliseconds."""
@@ -31,13 +33,15 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
     """Return the last point that does not include the change at `point`."""
     if isinstance(point, int):
         return point - 1
+    if isinstance(point, RelativeTime):  # An age names no particular change.
+        return point
     time_us = to_microseconds(point)
     if len(timeline.groups) > 1 and timeline.is_recorded:
         # A state includes a whole transaction from its first write in any group.
         starts: dict[bytes, int] = {}
         named = set()
-        async for change in changes_around(timeline, time_us, transactions_only=True):
-            if change.time_us <= time_us:
+        async for change in changes_around(timeline, time_us):
+            if change.author.transaction and change.time_us <= time_us:
                 transaction = change.author.transaction
                 starts[transaction] = min(change.time_us, starts.get(transaction, time_us))
                 if change.time_us == time_us:
@@ -95,20 +99,21 @@ async def time_of(timeline: Timeline, revision: int) -> datetime | None:
 
 
 async def changes_around(
-    timeline: Timeline, time_us: int, *, transactions_only: bool = False
+    timeline: Timeline, time_us: int, *, latest: int = 0
 ) -> AsyncIterator[HistoryEvent]:
-    """Yield the retained changes since shortly before `time_us`, newest first in each group."""
+    """Yield each group's `latest` newest changes, and then those near `time_us`, newest first."""
     for group in timeline.groups:
         floor = (await _resolve(timeline, group, max(1, time_us - LOOKBACK_US))).revision
-        async for change in timeline.changes(
-            group, after=floor, keys_only=True, transactions_only=transactions_only
-        ):
-            yield change
+        ceiling = (await _resolve(timeline, group, time_us + LOOKBACK_US)).revision
+        changes = partial(timeline.changes, group, keys_only=True)
+        if latest:
+            async for change in changes(after=ceiling, limit=latest):
+                yield change
+        if ceiling:
+            async for change in changes(after=floor, until=ceiling):
+                yield change
 
 
 async def _resolve(timeline: Timeline, group: int, time_us: int) -> TimeResult:
     """Unlike `Timeline.resolve`, accept wrong clocks: a revision is the remedy for them."""
-    query, caller = Query(), timeline.caller
-    query.time.key, query.time.range_end = timeline.key, timeline.range_end
-    query.time.time_us = time_us
-    return await caller.query(caller.dispatcher.route(group), query, TIME, timeline.timeout)
+    return (await replace(timeline, groups=(group,)).query_time(time_us))[group]

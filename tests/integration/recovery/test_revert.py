@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import pickle
 import random
 import sys
 import time
@@ -17,12 +18,13 @@ from kvorum import (
     FutureRevision,
     InvalidRequest,
     KeyNotFound,
+    PartlyReverted,
     PermissionDenied,
     RevertConflict,
     SeveralPartitions,
 )
 from kvorum._kv import timeline
-from kvorum._transactions import revert_plan, snapshots
+from kvorum._transactions import revert_plan, revert_selection, snapshots
 from kvorum._transactions.revert import READ_KEYS_MAX
 from kvorum_cli.commands.revert import PREVIEW_KEYS_MAX
 from kvorum_cli.main import run
@@ -30,9 +32,16 @@ from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.times import parse_time
 from kvorum_proto.wire.backup_file import BackupWriter, encode_item
 from kvorum_proto.wire.tokens import partition_of
+from tests.integration.cli.test_cli import up
 from tests.integration.support.released import RELEASES, raise_level
 from tests.integration.upgrades.test_released_data import unpack
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, reusable_cluster, running_cluster
+from tests.kit.cluster import (
+    WAIT_TIMEOUT_SECONDS,
+    eventually,
+    free_ports,
+    reusable_cluster,
+    running_cluster,
+)
 from tests.kit.guarded import guarded_cluster
 
 FOUR = ["--partitions", "4"]
@@ -138,6 +147,9 @@ async def test_revert_keeps_change_after_preview_and_reports_it(kv, count):
     with pytest.raises(RevertConflict) as conflict:
         await kv.apply_revert(plan)
     assert conflict.value.keys == (b"c/0007",)
+    error = pickle.loads(pickle.dumps(conflict.value))
+    assert type(error) is (RevertConflict if plan.atomic else PartlyReverted)
+    assert plan.atomic or error.written == count - 1
     assert await values(kv, "c/") == ({} if plan.atomic else written) | {b"c/0007": b"newer"}
 
 
@@ -200,6 +212,11 @@ async def test_revert_with_invalid_target_changes_nothing(kv):
     for error, words, options in [
         (InvalidRequest, "not a time", {"prefix": "{i}", "to": "10 mintues ago"}),
         (InvalidRequest, "empty", {"prefix": "", "to": before}),
+        (InvalidRequest, "empty", {"prefix": "{i}", "match": [], "to": before}),
+        (InvalidRequest, "no common prefix", {"match": "*", "to": before}),
+        (InvalidRequest, "either", {"key": "{i}", "everything": True, "to": before}),
+        (InvalidRequest, "choose from", {"key": "{i}", "only": "restored", "to": before}),
+        (InvalidRequest, "exactly one", {"key": "{i}", "before": before, "to": before}),
         (InvalidRequest, "positive revision", {"key": "{i}", "to": 0}),
         (Compacted, "oldest available time is 2.*history_age_ms", {"prefix": "{", "to": before}),
         (Compacted, "compacted", {"key": "{i}", "to": newest.revision - 2}),
@@ -296,7 +313,8 @@ async def test_partition_empty_only_in_unmarked_backup_is_reported(kv, omitted, 
 def test_command_previews_asks_and_reports_conflicts(kvorum, store, monkeypatch):
     before = str(store.put("cli", "old").revision)
     store.delete("cli")
-    preview = f"back to revision {before}: restore 1, change 0, delete 0, in one transaction\n"
+    target = f"revision {before} ({store.history('cli')[1].time.isoformat()})"
+    preview = f"back to {target}: restore 1, change 0, delete 0, in one transaction\n"
     assert kvorum("revert", "cli", "--to", before, "--dry-run") == f"restore\tcli\n{preview}"
     assert "--yes" in kvorum("revert", "cli", "--to", before, code=2)
     assert "empty" in kvorum("revert", "--prefix", "", "--to", before, "--yes", code=2)
@@ -308,7 +326,8 @@ def test_command_previews_asks_and_reports_conflicts(kvorum, store, monkeypatch)
     result = kvorum.json("revert", "cli", "--to", before, code=3)
     assert (result["written"], result["conflicts"]) == (0, [{"key": "cli"}])
     result = kvorum.json("revert", "cli", "--to", before, "--yes")
-    assert (result["written"], result["keys"]) == (1, [{"action": "change", "key": "cli"}])
+    assert result["written"] == 1
+    assert result["keys"] == [{"action": "change", "key": "cli", "author": "(anonymous)"}]
     assert store.get("cli").value == b"old"
 
 
@@ -370,7 +389,9 @@ async def test_history_names_users_and_revert_requires_permission(tmp_path):
         await root.put_many({"team/a": "1", "other": "1"})
         before = now()
         await root.delete_range("other", "u")
-        await team.revert(prefix="team/", to=before)
+        plan = await team.revert(match="team/*", to=before, dry_run=True)
+        assert plan.authors == {b"team/a": "root"}
+        await team.apply_revert(plan)
         assert [one.user for one in await team.history("team/a")] == ["team", "root", "root"]
         with pytest.raises(PermissionDenied):
             await team.revert("other", to=before)
@@ -456,3 +477,108 @@ def test_export_of_the_past_reports_keys_whose_lease_has_ended(store, cluster, c
     output, errors = capsys.readouterr()
     assert [json.loads(line)["key"] for line in output.splitlines()] == ["{ended}kept"]
     assert "omitted 1 key" in errors
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"prefix": "s/", "only": revert_selection.WRITES}, "a/count a/gone a/new b/gone"),
+        ({"prefix": "s/", "only": "restore"}, "a/gone b/gone"),
+        ({"match": ["s/a/n*", "s/b/*"]}, "a/new b/gone"),
+        ({"match": "s/a/*", "exclude": ["*/count", "new"]}, "a/gone a/new"),
+        ({"everything": True, "match": "*/b/*"}, "b/gone"),
+    ],
+)
+async def test_revert_writes_only_selected_keys(kv, options, expected):
+    await kv.put_many(dict.fromkeys(["s/a/gone", "s/b/gone", "s/a/count"], "1"))
+    before = now()
+    await kv.delete_range(prefix="s/")
+    await kv.put_many({"s/a/count": "2", "s/a/new": "2"})
+    mistaken = await values(kv, "s/")
+    plan = await kv.revert(to=before, dry_run=True, **options)
+    await kv.apply_revert(pickle.loads(pickle.dumps(plan)))
+    differing = (await values(kv, "s/")).items() ^ mistaken.items()
+    assert {key[2:].decode() for key, _ in differing} == set(expected.split())
+
+
+@pytest.mark.parametrize("namespace", [{}, {"namespace": "all"}])
+async def test_revert_of_everything_omits_the_keys_of_queues(kv, cluster, namespace):
+    async with AsyncClient(cluster.endpoints, **namespace) as client:
+        await client.put("plain", "1")
+        await client.queue("jobs").put("first")
+        before, backup = now(), io.BytesIO()
+        await kv.backup(backup)
+        await client.queue("jobs").put("second")
+        await client.delete("plain")
+        for target in ({"to": before}, {"from_backup": backup}):
+            plan = await client.revert(everything=True, dry_run=True, **target)
+            assert list(plan.steps()) == [("restore", b"plain", b"1")]
+
+
+async def test_permanent_key_that_got_a_ttl_becomes_permanent_again(kv):
+    good = await kv.put("permanent", "1")
+    await kv.put("permanent", "1", ttl=500)
+    plan = await kv.revert("permanent", to=good.revision, dry_run=True)
+    await kv.put("permanent", "1", ttl=600)
+    with pytest.raises(RevertConflict):
+        await kv.apply_revert(plan)
+    assert (await kv.revert("permanent", to=good.revision)).changed == 1
+    assert (await kv.get("permanent")).lease == 0
+
+
+async def test_revert_before_last_write_of_a_transaction_undoes_all_of_it(tmp_path):
+    async with running_cluster(tmp_path, 1, options=FOUR) as cluster, cluster.client() as kv:
+        written = await filled(kv, b"whole/", 8)
+        async with kv.transaction() as t:
+            for key in written:
+                t.delete(key)
+        (last,) = await kv.history(prefix="whole/", limit=1)
+        await kv.revert(prefix="whole/", before=last.time)
+        assert await values(kv, "whole/") == written
+
+
+async def test_atomic_revert_conflicts_with_transfer_that_reaches_one_earlier_value(kv):
+    await kv.put_many({"sum/a": "0", "sum/b": "0", "sum/c": "0"})
+    before = now()
+    await kv.put_many({"sum/a": "1", "sum/b": "-1"})
+    plan = await kv.revert(prefix="sum/", to=before, dry_run=True)
+    await kv.put_many({"sum/a": "0", "sum/c": "1"})
+    with pytest.raises(RevertConflict):
+        await kv.apply_revert(plan)
+    assert sum(map(int, (await values(kv, "sum/")).values())) == 0
+
+
+def test_command_shows_deletes_first_with_diff_and_skips_conflicts(kvorum, store, monkeypatch):
+    store.put_many({"{d}a": "x\ny", "{d}b": b"\0\1"})
+    arguments = ("revert", "--match", "{d}*", "--before", str(store.delete("{d}b").revision))
+    store.put_many({"{d}a": "x\n\x1b", "{d}c": "new"})
+    assert kvorum(*arguments, "--diff", "--dry-run").startswith(
+        "delete\t{d}c\t(anonymous)\n  -new\n"
+        "change\t{d}a\t(anonymous)\n   x\n  -\\x1b\n  +y\n"
+        "restore\t{d}b\t(anonymous)\n  +(2 bytes)\n"
+    )
+    (step,) = kvorum.json(*arguments, "--diff", "--dry-run", "--only", "change")["keys"]
+    assert (step["replaced"], step["value"]) == ("x\n\x1b", "x\ny")
+    monkeypatch.setattr(sys, "stdin", Terminal("y\n", lambda: store.put("{d}a", "busy")))
+    endpoints = ("--endpoints", kvorum.endpoints)
+    assert run([*endpoints, *arguments, "--skip-conflicts", "--exclude", "*c"]) == 0
+    assert [item.value for item in store.scan(prefix="{d}")] == [b"busy", b"\0\1", b"new"]
+
+
+def test_unix_time_is_not_taken_for_a_revision_that_a_restore_skipped(store, tmp_path):
+    saved, file, data = store.put("{epoch}", "saved"), tmp_path / "a.kvb", tmp_path / "data"
+    with file.open("wb") as opened:
+        store.backup(opened)
+    port = free_ports(1)[0]
+    options = ["--data", str(data), "--nodes", "1", "--base-port", str(port)]
+    assert run(["backup", "restore", str(file), *options]) == 0
+    try:
+        assert up(data, *options[2:]).returncode == 0
+        with Client(f"127.0.0.1:{port}", timeout=WAIT_TIMEOUT_SECONDS) as restored:
+            restored.put("{epoch}", "new")
+            for number in (1_800_000_000, 1_800_000_000_123):
+                with pytest.raises(Compacted, match=r"write @1800000000$"):
+                    restored.revert("{epoch}", to=number)
+            assert (restored.revert("{epoch}", to=saved.revision)).changed == 1
+    finally:
+        run(["down", "--data", str(data)])

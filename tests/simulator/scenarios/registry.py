@@ -18,6 +18,7 @@ from tests.simulator.scenarios.locking import Locking
 from tests.simulator.scenarios.meeting import Meeting
 from tests.simulator.scenarios.publishing import Publishing
 from tests.simulator.scenarios.repeating import Repeating
+from tests.simulator.scenarios.reverting import Reverting
 from tests.simulator.scenarios.run import Scenario, ScenarioRun, report_of
 from tests.simulator.scenarios.sharing import Sharing
 from tests.simulator.scenarios.sustained import report_of_load
@@ -42,10 +43,15 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "places": Booking,
     "queue": Working,
     "repeated requests": Repeating,
+    "revert": Reverting,
     "shared locks": Sharing,
     "watching": Watching,
 }
-ADAPTERS: dict[str, Profile] = {"etcd": options_for_etcd, "pipeline": at_highest_level}
+ADAPTERS: dict[str, Profile] = {
+    "etcd": options_for_etcd,
+    "pipeline": at_highest_level,
+    "revert": at_highest_level,
+}
 UNDER_LOAD = {
     "contention under load": sustained_loads.contention,
     "readers under load": sustained_loads.readers,
