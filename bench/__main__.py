@@ -9,6 +9,7 @@
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
     python -m bench availability   recovery from faults with TLS, auth and many clients
     python -m bench expiring       memory, restart and expiry with --keys keys that have a TTL
+    python -m bench history        memory, lists and updates with a full undo budget, and without
 
 docs/develop/benchmarks.md explains the results.
 """
@@ -24,6 +25,7 @@ from bench import (
     availability,
     etcd_api,
     expiring,
+    history,
     large,
     library,
     ratios,
@@ -44,7 +46,7 @@ ROWS = {
     "availability": availability.ROWS,
 }
 """The workloads that ``--rows`` selects from."""
-BENCHMARKS = (*ROWS, "transactions", "storage", "large", "expiring")
+BENCHMARKS = (*ROWS, "transactions", "storage", "large", "expiring", "history")
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -78,6 +80,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             return cases
         case "large":
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
+        case "history":
+            results = await history.measure(directory, gib or 0.5, seconds, rounds, _log)
         case "expiring":
             results = await expiring.measure(directory, options.keys, rounds, _log)
         case "availability":

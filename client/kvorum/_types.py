@@ -661,6 +661,8 @@ class GroupStatus:
     """
     spare_voters: int | None = None
     """How many more voters can fail without stopping writes. Leaders only, from release 0.4 on."""
+    history_since: float = 0.0
+    """The Unix time of the oldest readable revision; 0 if unknown."""
 
 
 @dataclass(frozen=True, slots=True)

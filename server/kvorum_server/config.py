@@ -462,8 +462,8 @@ class Config:
     )
     undo_age_ms: int = _option(
         7 * 86_400_000,
-        "Age up to which revisions are kept for undo, within undo_bytes_max. The default is 0 if "
-        "history_age_ms or history_revisions_max is set.",
+        "Age up to which revisions are kept for undo, within undo_bytes_max. An explicit "
+        "history_age_ms replaces the default, and an explicit history_revisions_max makes it 0.",
         0,
     )
     undo_bytes_max: int = _option(

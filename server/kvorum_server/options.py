@@ -151,8 +151,11 @@ def load(
     file = written.pop("config", None)
     given = {**_from_file(file), **written} if file else written
     values = {name: _convert(name, entry) for name, entry in given.items()}
-    if "history_age_ms" in values or "history_revisions_max" in values:
-        values.setdefault("undo_age_ms", 0)  # an operator's limit may exist to erase secrets
+    # An explicit limit stays an upper bound, because its purpose may be to erase secrets.
+    if values.get("history_revisions_max"):
+        values.setdefault("undo_age_ms", 0)
+    elif values.get("history_age_ms"):
+        values.setdefault("undo_age_ms", values["history_age_ms"])
     if "data" in values:
         values["data"] = expand_home(str(given["data"].value), warn)
     for name in ("tls_certificate", "tls_key", "tls_ca"):

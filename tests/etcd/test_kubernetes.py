@@ -22,7 +22,6 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvorum import Compacted
 from kvorum_cli.main import run
 from kvorum_proto.net.tls import TlsFiles
 from tests.etcd.test_etcdctl import Etcdctl
@@ -195,6 +194,13 @@ def test_kubectl_creates_applies_patches_and_deletes(kubectl: Kubectl) -> None:
     assert kubectl("get", "configmaps", "--output=name") == "configmap/b"
 
 
+def revert(installation: Installation, *arguments: str) -> int:
+    options = ["--endpoints", installation.cluster.endpoints]
+    if tls := installation.store_tls:
+        options += ["--tls-ca", tls.ca, "--tls-certificate", tls.certificate, "--tls-key", tls.key]
+    return run([*options, "revert", *arguments, "--yes"])
+
+
 def test_config_map_deleted_with_kubectl_comes_back_after_revert(
     installation: Installation, kubectl: Kubectl, namespace: str
 ) -> None:
@@ -202,10 +208,7 @@ def test_config_map_deleted_with_kubectl_comes_back_after_revert(
     before = datetime.now(UTC).isoformat()
     kubectl("delete", "configmap/reverted")
     key = f"/registry/configmaps/{namespace}/reverted"
-    options = ["--endpoints", installation.cluster.endpoints]
-    if tls := installation.store_tls:
-        options += ["--tls-ca", tls.ca, "--tls-certificate", tls.certificate, "--tls-key", tls.key]
-    assert run([*options, "revert", key, "--to", before, "--yes"]) == 0
+    assert revert(installation, key, "--to", before) == 0
     assert kubectl("get", "configmap/reverted", "--output=jsonpath={.data.value}") == "precious"
     assert "configmap/reverted" in kubectl("get", "configmaps", "--output=name")
     kubectl("patch", "configmap/reverted", '--patch={"data": {"value": "writable"}}')
@@ -529,28 +532,69 @@ async def test_killing_leaders_loses_no_object_and_no_watch_event(
     assert in_kvorum == stored
 
 
-async def test_compaction_by_api_server_expires_old_resource_versions(
+async def compactions(cluster: Cluster) -> int:
+    """Return the number of compactions that API servers have announced."""
+    async with cluster.client() as kv:
+        item = await kv.get("compact_rev_key")
+    return item.version if item else 0
+
+
+@contextlib.asynccontextmanager
+async def deleted_then_reverted(installation: Installation, api: ApiClient) -> AsyncIterator[None]:
+    """Empty a namespace, and restore it after the block while another namespace is written."""
+    for name in ("lost", "busy"):
+        await api.call("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+    busy, saved = "/api/v1/namespaces/busy/configmaps", {}
+    await api.call("POST", busy, config_map("obsolete"))
+    for kind, name in itertools.product(("configmaps", "secrets"), "abc"):
+        path = f"/api/v1/namespaces/lost/{kind}"
+        item = {"metadata": {"name": name}, "data": {"value": name * 4}}
+        saved[f"{path}/{name}"] = await api.call("POST", path, item)
+    before = datetime.now(UTC).isoformat()
+    for path in (*saved, f"{busy}/obsolete"):
+        await api.call("DELETE", path)
+    yield
+    arguments = f"--prefix /registry/ --match /registry/*/lost/* --only restore --to {before}"
+    writers = Writers(api, busy)
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(writers.work())
+        await writers.progress()
+        assert await asyncio.to_thread(revert, installation, *arguments.split()) == 0
+        writers.is_stopped = True
+    for path, old in saved.items():
+        new = await api.call("GET", path)
+        assert (new["data"], new["metadata"]["uid"]) == (old["data"], old["metadata"]["uid"])
+    stored = {name_of(one): version_of(one) for one in (await api.call("GET", busy))["items"]}
+    assert writers.acknowledged.items() <= stored.items()
+    assert "obsolete" not in stored
+
+
+async def test_compaction_by_api_server_expires_resource_versions_but_not_undo(
+    installation: Installation, api: ApiClient, config_maps: str, tmp_path: Path
+) -> None:
+    async with deleted_then_reverted(installation, api):
+        await expire_resource_versions(installation, api, config_maps, tmp_path)
+
+
+async def expire_resource_versions(
     installation: Installation, api: ApiClient, config_maps: str, tmp_path: Path
 ) -> None:
     start = version_of(await api.call("GET", config_maps))
     await create_all(api, config_maps, [config_map(name) for name in "abc"])
     page = await api.call("GET", config_maps, limit=1)
     cluster = installation.cluster
+    announced = await compactions(cluster)
 
     async def is_compacted() -> bool:
-        async with cluster.client() as kv:
-            try:
-                await kv.get("any", revision=int(version_of(page)))
-            except Compacted:
-                return True
-        return False
+        # The first round may only record a revision, and the last may still be running.
+        return await compactions(cluster) >= announced + 4
 
     # Frequent compaction would disturb the other tests, so a second API server performs it.
-    options = [NO_CACHE, "--etcd-compaction-interval=1s"]
+    options = [NO_CACHE, "--etcd-compaction-interval=500ms"]
     program, tls = require("kube-apiserver"), installation.store_tls
     with ApiServer(program, tmp_path, cluster.endpoints, options, tls).started() as second:
         await second.ready()
-        await eventually(is_compacted, "the API server has compacted the history")
+        await eventually(is_compacted, "the API server has compacted twice")
         await cluster.caught_up()  # a lagging follower would still serve the watch below
         async with second.client() as client:
             for query in (

@@ -30,6 +30,7 @@ from kvorum import (
     Unavailable,
     fault_tolerance_of,
 )
+from kvorum._cluster.undo_reach import undo_since
 from kvorum_cli.commands.member import await_change, remaining_to_converge, wait_option
 from kvorum_cli.exits import Exit, Stop, unreachable_hint
 from kvorum_cli.settings import (
@@ -202,6 +203,8 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
         parts += ["", group_table(target, statuses), "", _fault_tolerance(views).text]
         if chosen := write_quorum_line(known_groups(statuses)):
             parts.append(chosen)
+        if since := undo_since(statuses):
+            parts.append(f"undo reaches back to {since}")
     if found := moves(statuses):
         parts += ["", move_table(target, found)]
     return parts
@@ -243,6 +246,7 @@ def json_status(views: list[NodeView]) -> dict[str, object]:
     return {
         "nodes": [_json_node(view.address, view.status) for view in views if view.status],
         "tolerated_failures": _fault_tolerance(views).failures,
+        "undo_since": undo_since(view.status for view in views if view.status),
         "unreachable": [
             {"name": view.name, "address": view.address, "reason": view.problem}
             for view in views

@@ -63,6 +63,7 @@ def _group(message: wire.GroupStatus) -> GroupStatus:
         election_quorum=message.election_quorum,
         transactions=message.transactions,
         backup_at=message.backup_at,
+        history_since=message.history_since,
         spare_voters=message.spare_voters if message.HasField("spare_voters") else None,
     )
 

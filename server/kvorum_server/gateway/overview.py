@@ -21,6 +21,7 @@ from kvorum import (
     problems_of,
 )
 from kvorum._cluster.problems import groups_without_quorum
+from kvorum._cluster.undo_reach import undo_since
 
 CATALOG_GROUP = 0
 STATUS_SECONDS = 1.0
@@ -75,6 +76,7 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
         "protocol": first.protocol if first else "",
         "level": first.level if first else 0,
         "fault_tolerance": dataclasses.asdict(fault_tolerance_of(status)),
+        "undo_since": undo_since(status.nodes),
         "problems": [
             {"severity": one.severity, "text": one.text, "remedy": one.remedy}
             for one in problems_of(status)

@@ -285,10 +285,17 @@ def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitne
         oldest_transaction_ms=0 if since is None else max(0, replica.log_time - since),
         log_bytes=status.log_bytes,
         backup_at=backup_at,
+        history_since=_history_since(replica),
         spare_voters=_spare_voters(replica, status, fitness)
         if status.role.value == "leader"
         else None,
     )
+
+
+def _history_since(replica: Replica) -> float:
+    if replica.consensus.rebuilding or not isinstance(replica.machine, KvMachine):
+        return 0.0
+    return replica.machine.undo_history.oldest_time_us() / 1e6
 
 
 def _spare_voters(leader: Replica, status: Status, fitness: Fitness) -> int:

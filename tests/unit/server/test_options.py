@@ -54,19 +54,24 @@ def test_the_file_may_be_named_by_the_environment_and_the_flag_wins(tmp_path: Pa
     assert load(["--config", two], {"KVORUM_CONFIG": one}).tick_ms == 2
 
 
+def with_explicit_default(name: str) -> Config:
+    undo_ages = {"history_age_ms": Config().history_age_ms, "history_revisions_max": 0}
+    return Config(undo_age_ms=undo_ages.get(name, Config().undo_age_ms))
+
+
 @pytest.mark.parametrize("name", NAMES)
 def test_every_option_is_read_from_flag_environment_and_file(name: str, tmp_path: Path) -> None:
     default = str(getattr(Config(), name))
     quoted = default if default.isdigit() else f"'{default}'"
     file = write(tmp_path / "node.toml", f"{name} = {quoted}\n")
-    assert load([flag_of(name), default], {}) == Config()
-    assert load([], {variable_of(name): default}) == Config()
-    assert load(["--config", file], {}) == Config()
+    assert load([flag_of(name), default], {}) == with_explicit_default(name)
+    assert load([], {variable_of(name): default}) == with_explicit_default(name)
+    assert load(["--config", file], {}) == with_explicit_default(name)
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_displayed_default_is_valid_input(name: str) -> None:
-    assert load([flag_of(name), default_of(name)], {}) == Config()
+    assert load([flag_of(name), default_of(name)], {}) == with_explicit_default(name)
 
 
 @pytest.mark.parametrize(
@@ -325,3 +330,17 @@ def test_audit_prefixes_without_audit_log_logs_a_warning(more: list[str], count:
     warnings: list[str] = []
     load(["--audit-prefixes", "billing/", *more], {}, warnings.append)
     assert sum("without audit_log" in warning for warning in warnings) == count
+
+
+@pytest.mark.parametrize(
+    ("arguments", "hours"),
+    [
+        ("", 168),
+        ("--history-age-ms 1h", 1),
+        ("--history-revisions-max 1000000", 0),
+        ("--history-age-ms 0 --history-revisions-max 0", 168),
+        ("--history-revisions-max 5 --undo-age-ms 2h", 2),
+    ],
+)
+def test_explicit_history_limit_also_limits_undo(arguments: str, hours: int) -> None:
+    assert load(arguments.split(), {}).undo_age_ms == hours * 3_600_000

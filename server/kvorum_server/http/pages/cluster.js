@@ -30,6 +30,8 @@ function transactionTable({ transactions, transactions_refusal: denial }) {
   ]));
 }
 
+const undoReach = ({ undo_since: since }) => (since ? ` Undo reaches back to ${since}.` : "");
+
 function show(cluster) {
   [latest, updatedAt] = [cluster, Date.now()];
   showLogin(false);
@@ -40,7 +42,7 @@ function show(cluster) {
   byId("age").textContent = "";
   byId("cluster").className = "";
   showProblems(cluster.problems);
-  byId("tolerance").textContent = `Fault tolerance: ${cluster.fault_tolerance.text}.`;
+  byId("tolerance").textContent = `Fault tolerance: ${cluster.fault_tolerance.text}.${undoReach(cluster)}`;
   showNodes(cluster.nodes);
   showPartitions(cluster.partitions, cluster.nodes.map((node) => node.name));
   update(byId("transactions"), transactionTable(cluster));

@@ -1,0 +1,35 @@
+"""History that is kept for undo yields before a write is rejected."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put
+
+SHORT = replace(CONFIG, history_revisions_max=2, initial_level=7)
+
+
+def write(machine, keys):
+    """Put `keys`, and return the number of retained revisions."""
+    for key in keys:
+        (request,) = machine.propose(put(key, bytes(2000)))
+        machine.tick(11)
+        assert machine.answers[request].HasField("put")
+    status = machine.replica.machine.status()
+    return status.revision - status.compacted_revision
+
+
+@pytest.mark.parametrize(
+    "disk", [{"free_bytes": 2 * CONFIG.disk_reserve_bytes + 46_000}, {"volume_bytes": 460_000}]
+)
+def test_history_shrinks_with_the_disk(disk):
+    machine = alone(SHORT)
+    assert write(machine, [b"a"] * 30) >= 30
+    vars(machine).update(disk)
+    assert write(machine, [b"a"]) == 10
+
+
+def test_history_uses_a_tenth_of_the_quota_and_yields_to_keys():
+    machine = alone(replace(SHORT, storage_quota_bytes=230_000))
+    assert write(machine, [b"a"] * 30) == 10
+    assert write(machine, [b"k%d" % number for number in range(102)]) == 2
