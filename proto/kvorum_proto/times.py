@@ -1,8 +1,8 @@
 """Parses and formats durations and the wall-clock times of revisions."""
 
 import re
-from datetime import UTC, date, datetime, time, timedelta, timezone
-from time import time_ns
+import time
+from datetime import UTC, date, datetime, timedelta, timezone
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND = timedelta(microseconds=1)
@@ -74,7 +74,7 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
     try:
         moment = _parse(" ".join(value.lower().split())) if isinstance(value, str) else value
         if isinstance(moment, timedelta):
-            moment = from_microseconds(time_ns() // 1000 - moment // MICROSECOND)
+            moment = from_microseconds(time.time_ns() // 1000 - moment // MICROSECOND)
             return RelativeTime.combine(moment.date(), moment.timetz())
         if isinstance(moment, RelativeTime):
             return moment
@@ -101,10 +101,11 @@ def _parse(text: str) -> datetime | timedelta:
         text += " 00:00"
     if not (found := re.fullmatch(_TIME, text)):
         raise ValueError(text)
-    clock = time.fromisoformat(re.sub(r"^(?=\d:)", "0", found["clock"]))
+    clock = re.sub(r"^(?=\d:)", "0", found["clock"])
     name = found["zone"] or ""
     zone = _zone(name)
-    moment = datetime.combine(_date(found["date"] or "today", zone), clock, zone)
+    day = _date(found["date"] or "today", zone)
+    moment = datetime.fromisoformat(f"{day}T{clock}").replace(tzinfo=zone)
     if zone:
         return moment
     instants = {one for one in _local_times(moment) if name.upper() in ("", one.tzname())}

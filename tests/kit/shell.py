@@ -5,6 +5,7 @@ in the background.
 """
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -32,6 +33,7 @@ class Shell:
         self.capture.readouterr()
         assert run(["--endpoints", self.endpoints, *arguments]) == code
         out, error = self.capture.readouterr()
+        error = re.sub(rb"(?m)^kvorum: to undo.*\n", b"", error)
         if code == 0:
             assert error == b""
             return out.decode(errors="surrogateescape")

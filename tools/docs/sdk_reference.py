@@ -20,7 +20,10 @@ PAGES = {
     "testing": ("Test clusters", "testing"),
     "errors": ("Exceptions", "_errors"),
     "values": ("Text, JSON and models", "(?i)typed|codec"),
-    "watches": ("Watches, history and undo", "(?i)watch|view|revert|:history|:Event|:Time$"),
+    "watches": (
+        "Watches, history and undo",
+        "(?i)watch|view|revert|restore_point|:history|:Event|:Time$",
+    ),
     "transactions": (
         "Transactions",
         "_transactions.*:(?!transactions|TransactionInfo)|_operations|:[tT]xn|:Operation"

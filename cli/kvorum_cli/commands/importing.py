@@ -13,17 +13,20 @@ from __future__ import annotations
 import asyncio
 import marshal
 import os
+import sys
 import tempfile
 from collections.abc import Awaitable, Iterable, Iterator
+from contextlib import suppress
 from typing import IO
 
 import click
 
-from kvorum import AsyncClient, InvalidRequest, LeaseNotFound, PermissionDenied, Put
+from kvorum import AsyncClient, InvalidRequest, KvorumError, LeaseNotFound, PermissionDenied, Put
 from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.commands.key_files import FORMATS, Entry, EntryReader
 from kvorum_cli.commands.kv import quoted_key
 from kvorum_cli.commands.progress import Show, progress_bar
+from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name, open_input
 from kvorum_cli.settings import Command, call, settings
@@ -103,6 +106,8 @@ class Spool:
     def __init__(self, file: IO[bytes]) -> None:
         self._file = file
         self.count = 0
+        self.prefix = b""
+        """The common prefix of the keys."""
         self.size_bytes = 0
         self.extremes: dict[str, tuple[float, int, Entry]] = {}
         """The (size or TTL, line number, entry) of the longest key, the largest value, and the
@@ -113,6 +118,8 @@ class Spool:
         """Append `entry`, which was read from the line with the number `line`."""
         data = marshal.dumps(tuple(entry))
         self._file.write(len(data).to_bytes(4) + data)
+        if not (self.count and entry.key.startswith(self.prefix)):
+            self.prefix = common_prefix(self.prefix if self.count else entry.key, entry.key)
         self.count += 1
         self.size_bytes += _size(entry)
         measures: dict[str, float] = {"key": len(entry.key), "value": len(entry.value)}
@@ -229,6 +236,7 @@ class Writer:
         self._leases: dict[str, int] = {}
         """Maps each lease named in the input file to the id of the lease that was granted for it.
         """
+        self.hint = UndoHint(spool.prefix, is_wider=True)
         self.has_started = False
         self.written = 0
         self.expired = 0
@@ -240,6 +248,8 @@ class Writer:
         limits, raise `InputError` before writing anything.
         """
         await _check_limits(client, self._spool)
+        with suppress(KvorumError):  # a partition without imported keys may be unavailable
+            await self.hint.prepare(client)
         self.has_started = True
         done_bytes = 0
         with progress_bar("importing") as show:
@@ -286,6 +296,8 @@ def _import(spool: Spool) -> None:
     except (Stop, KeyboardInterrupt) as error:
         if not writer.has_started:
             raise
+        if writer.written:
+            writer.hint.show()
         stop = error if isinstance(error, Stop) else Stop(Exit.INTERRUPTED, "interrupted")
         # The exit code UNAVAILABLE guarantees that nothing was applied.
         is_partial = writer.written and stop.code == Exit.UNAVAILABLE
@@ -299,3 +311,6 @@ def _import(spool: Spool) -> None:
     else:
         expired = f"; {writer.expired} expired during the import" if writer.expired else ""
         write_line(f"imported {key_count(writer.written)}{expired}")
+    if writer.written:
+        sys.stdout.flush()
+        writer.hint.show()

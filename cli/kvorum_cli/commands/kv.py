@@ -12,6 +12,7 @@ import os
 import sys
 import warnings
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -22,12 +23,20 @@ from kvorum import (
     Conflict,
     DeleteRange,
     DeleteRangeResult,
+    DiskFull,
     Fence,
+    InvalidRequest,
     Item,
+    Locked,
+    PermissionDenied,
     PutResult,
+    RangeTooLarge,
+    SeveralPartitions,
+    TransactionAborted,
     Txn,
 )
 from kvorum_cli.commands.txn_across import apply_txn
+from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import input_name, open_input
@@ -46,6 +55,8 @@ from kvorum_proto.times import parse_time
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)
 STANDARD_INPUT = "-"
+TRANSACTION_KEYS_MAX = 1000
+"""The largest range in several partitions that is deleted atomically."""
 VALUE_BYTES_MAX = 2 << 20
 """The maximum size of a key's value that the CLI reads from a file or standard input.
 
@@ -98,7 +109,7 @@ at_option = click.option(
     type=Point(),
     callback=_note_time,
     metavar="REVISION|TIME",
-    help="Read at this revision, age ('10m ago') or ISO 8601 time.",
+    help="Read at this revision or time, such as '10m ago' or 14:05.",
 )
 
 
@@ -196,8 +207,9 @@ def delete(
 ) -> None:
     """Delete KEY, or a range of keys.
 
-    A large range is deleted in batches. After an error, only some keys may have been deleted; run
-    the command again. With --holding, the range is deleted atomically, as in a txn.
+    Up to 100,000 keys in one partition, or 1,000 in several, are deleted atomically. A larger range
+    is deleted in batches, unless --holding is given; after an error, run the command again. The
+    command that restores the range is printed on standard error.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
@@ -211,24 +223,64 @@ def delete(
     start, end, below = (
         None if one is None else os.fsencode(one) for one in (key, range_end, prefix)
     )
-
-    async def delete_range(client: AsyncClient) -> DeleteRangeResult:
-        if holding is None:
-            return await client.delete_range(start=start, end=end, prefix=below)
-        program = Txn(then=(DeleteRange(start=start, end=end, prefix=below),))
-        (result,) = (await apply_txn(client, program, holding)).results
-        assert isinstance(result, DeleteRangeResult), "a result has the type of its operation"
-        return result
-
-    deletion = call(delete_range)
+    stem = below or common_prefix(start or b"", end or b"")
+    hint = UndoHint(stem, ("--only", "restore"), is_wider=below is None)
+    keys = DeleteRange(start=start, end=end, prefix=below)
+    try:
+        deletion = call(lambda client: _delete_range(client, keys, holding, hint))
+    except (Stop, KeyboardInterrupt) as error:
+        if not isinstance(error, Stop) or error.code in (Exit.UNKNOWN_OUTCOME, Exit.INTERRUPTED):
+            hint.show()
+        raise
     if settings().json:
         write_json({"deleted": deletion.deleted, "revision": deletion.revision})
     else:
-        keys = key_count(deletion.deleted)
         # A range across partitions has no revision, because each partition has its own.
-        write_line(
-            f"deleted {keys}" + (f", revision {deletion.revision}" if deletion.revision else "")
+        revision = f", revision {deletion.revision}" if deletion.revision else ""
+        write_line(f"deleted {key_count(deletion.deleted)}{revision}")
+    if deletion.deleted:
+        sys.stdout.flush()
+        hint.show()
+
+
+async def _delete_range(
+    client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None, hint: UndoHint
+) -> DeleteRangeResult:
+    await hint.prepare(client)
+    done = await _delete_atomically(client, keys, holding)
+    if done is None:
+        return await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
+    if done.revision and isinstance(hint.point, int):
+        hint.point = done.revision - 1  # includes the writes since `prepare`
+    return done
+
+
+async def _delete_atomically(
+    client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None
+) -> DeleteRangeResult | None:
+    """Delete all of `keys`, or delete nothing and return None if that requires batches."""
+    if holding is not None:
+        (result,) = (await apply_txn(client, Txn(then=(keys,)), holding)).results
+        assert isinstance(result, DeleteRangeResult), "a result has the type of its operation"
+        return result
+    start, end, prefix = keys.start, keys.end, keys.prefix
+    try:
+        return await client.delete_range(start=start, end=end, prefix=prefix, atomic=True)
+    except RangeTooLarge:
+        return None
+    except SeveralPartitions:
+        found = client.scan(
+            start, end, prefix=prefix, keys_only=True, limit=TRANSACTION_KEYS_MAX + 1
         )
+    with suppress(Conflict, DiskFull, InvalidRequest, Locked, PermissionDenied, TransactionAborted):
+        # Read outside of the transaction, so that a busy key causes no conflict.
+        names = [item.key async for item in found]
+        if 0 < len(names) <= TRANSACTION_KEYS_MAX:
+            async with client.transaction() as t:
+                for name in names:
+                    t.delete(name)
+            return DeleteRangeResult(0, len(names))
+    return None
 
 
 def _delete_one(key: str, holding: list[Fence] | None) -> None:

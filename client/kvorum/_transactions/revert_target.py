@@ -47,7 +47,8 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
                 if change.time_us == time_us:
                     named.add(transaction)
         time_us = min((starts[one] for one in named), default=time_us)
-    return from_microseconds(time_us - 1)
+    # Arithmetic keeps a `RelativeTime`, whose clock is checked later.
+    return point + (from_microseconds(time_us - 1) - point)
 
 
 async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:

@@ -1,0 +1,53 @@
+"""Prints the ``kvorum revert`` command that undoes a bulk change."""
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from kvorum import AsyncClient, InvalidRequest, PermissionDenied
+from kvorum_cli.settings import TLS_VARIABLES, settings
+from kvorum_cli.views.output import as_typed, write_note
+
+CONNECTION = ("endpoints", "transport", *TLS_VARIABLES, "user", "password_file", "namespace")
+
+
+@dataclass(slots=True)
+class UndoHint:
+    """The undo of a change to keys that start with `prefix`."""
+
+    prefix: bytes
+    options: tuple[str, ...] = ()
+    is_wider: bool = False
+    """Whether the revert also selects keys that the change did not."""
+    point: int | datetime | None = None
+
+    async def prepare(self, client: AsyncClient) -> None:
+        """Record the state before the change."""
+        # The change may work without read permission, feature level 6 or correct clocks.
+        with suppress(InvalidRequest, PermissionDenied):
+            self.point = await client.restore_point(prefix=self.prefix)
+
+    def show(self) -> None:
+        """Print the command on standard error, if the earlier state is known."""
+        if self.point is None:
+            return
+        target = self.point.isoformat() if isinstance(self.point, datetime) else str(self.point)
+        words = ["--prefix", os.fsdecode(self.prefix)] if self.prefix else ["--everything"]
+        words += [*self.options, "--to", target]
+        chosen = settings()
+        chosen = replace(chosen, namespace=chosen.namespace_or_default or chosen.namespace)
+        for field in CONNECTION:
+            if (value := getattr(chosen, field)) is not None:
+                words += [f"--{field.replace('_', '-')}", value]
+        caution = " (check its preview for other keys)" if self.is_wider else ""
+        write_note(f"to undo{caution}: kvorum revert {' '.join(map(as_typed, words))}")
+
+
+def common_prefix(first: bytes, second: bytes) -> bytes:
+    r"""Return the longest common prefix that a shell can pass as an argument.
+
+    >>> common_prefix(b"a/1", b"a/2"), common_prefix(b"a\0b", b"a\0c")
+    (b'a/', b'a')
+    """
+    return os.path.commonprefix([first, second]).partition(b"\0")[0]  # noqa: RUF071 - keys

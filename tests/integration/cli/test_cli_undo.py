@@ -1,0 +1,99 @@
+"""Bulk commands print their undo, which does not depend on the client's clock."""
+
+import asyncio
+import json
+import os
+import subprocess
+import time
+
+import pytest
+
+from kvorum import Client, InvalidRequest
+from kvorum._kv.timeline import Timeline
+from kvorum_cli.main import run
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory):
+    options = ["--partitions", "4"]
+    with reusable_cluster(tmp_path_factory.mktemp("undo"), 1, options=options) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def store(cluster):
+    with Client(cluster.endpoints, namespace="team", timeout=WAIT_TIMEOUT_SECONDS) as kv:
+        yield kv
+
+
+@pytest.fixture
+def undo_of(cluster, capsysbinary):
+    """Run a command, and return the arguments that a shell makes of the printed undo."""
+
+    def undo_of(*arguments):
+        timeout = ["--timeout", str(WAIT_TIMEOUT_SECONDS)]
+        options = ["--endpoints", cluster.endpoints, "--namespace", "team", *timeout]
+        assert run([*options, *arguments]) == 0
+        command = capsysbinary.readouterr().err.partition(b": kvorum ")[2]
+        assert command.startswith(b"revert ")
+        words = subprocess.check_output(["bash", "-c", rb"printf '%s\0' " + command])
+        return [*map(os.fsdecode, words.split(b"\0")[:-1]), "--yes", *timeout]
+
+    return undo_of
+
+
+def values(store):
+    return {item.key: item.value for item in store.scan()}
+
+
+@pytest.mark.parametrize(
+    ("prefix", "count"), [(b"{one}", 1100), (b"wide/", 1100), (b"-it's $HOME *\n\xff", 9)]
+)
+def test_undo_of_delete_restores_all_keys_and_keeps_newer_ones(store, undo_of, prefix, count):
+    written = {prefix + b"%d" % number: b"old" for number in range(count)}
+    store.put_many(written)
+    undo = undo_of("delete", "--prefix", os.fsdecode(prefix))
+    assert values(store) == {}
+    store.put(prefix + b"0", "newer")
+    assert run(undo) == 0
+    assert values(store) == written | {prefix + b"0": b"newer"}
+
+
+@pytest.mark.parametrize("keys", [("app/a", "app/b"), ("a", "z")])
+def test_undo_of_import_and_range_delete_restores_the_state(store, undo_of, tmp_path, keys):
+    store.put(keys[0], "old")
+    file = tmp_path / "keys"
+    file.write_text("".join(json.dumps({"key": key, "value": "new"}) + "\n" for key in keys))
+    for command in (("import", str(file)), ("delete", keys[0], "--range-end", keys[1])):
+        assert run(undo_of(*command)) == 0
+        assert values(store) == {keys[0].encode(): b"old"}
+
+
+@pytest.mark.parametrize(("prefix", "count"), [("{atomic}", 1100), ("spread/", 30)])
+async def test_prefix_delete_is_one_revision_or_transaction(kv, undo_of, prefix, count):
+    stem = f"team/{prefix}".encode()
+    await kv.put_many({stem + b"%d" % number: "" for number in range(count)})
+    await asyncio.to_thread(undo_of, "delete", "--prefix", prefix)
+    timeline = await Timeline.of(kv._caller, stem, stem + b"~", None, "test")
+    deletes = [
+        change.author.transaction or (group, change.item.mod_revision)
+        for group in await timeline.now()
+        async for change in timeline.changes(group)
+        if not change.item.version
+    ]
+    assert deletes == deletes[:1] * count
+
+
+@pytest.mark.parametrize("error", [-3600, 3600])
+def test_wrong_client_clock_affects_only_ages(store, undo_of, monkeypatch, error):
+    store.put("clock/a", "old")
+    real = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: real() + error * 10**9)
+    assert run(undo_of("delete", "--prefix", "clock/")) == 0
+    assert values(store) == {b"clock/a": b"old"}
+    with pytest.raises(InvalidRequest, match="replace the age") as rejection:
+        store.revert(prefix="clock/", to="0s ago")
+    store.revert(prefix="clock/", to=str(rejection.value).split()[-1], dry_run=True)
+    with pytest.raises(InvalidRequest, match="replace the age"):
+        store.revert(prefix="clock/", before="0s ago")
