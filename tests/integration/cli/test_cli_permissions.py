@@ -79,6 +79,7 @@ CAPABILITY_COMMANDS = (
     ("members", "verify"),
     ("members", "compact --reclaim"),
     ("backup", "backup save {directory}/saved"),
+    ("backup", "backup unfollow"),
     ("root", "compact 1"),
     ("root", "compact --keep 1"),
     ("root", "lease list"),
@@ -157,11 +158,18 @@ def test_every_subcommand_is_covered() -> None:
         *DATA_COMMANDS,
         *UNRESTRICTED,
         REVOKE_LEASE,
+        "backup follow",
         *(line for _, line in CAPABILITY_COMMANDS),
     )
     paths = [path.removeprefix("kvorum ") for path, _ in cli_commands()]
     tried = {path for path in paths if any(f"{line} ".startswith(f"{path} ") for line in lines)}
     assert set(paths) - tried == LOCAL_COMMANDS | WITH_OWN_LOGINS
+
+
+@pytest.mark.parametrize("user", ["team", "users", "members"])
+def test_follower_requires_the_capability_backup(run_as: CliRunner, user: str) -> None:
+    code, output = run_as(user, "backup follow {directory}/archive")
+    assert (code, "capability backup" in output) == (5, True)
 
 
 @pytest.mark.parametrize("line", DATA_COMMANDS)

@@ -1,0 +1,129 @@
+"""The selection of changes, wrong clocks, the stored format and bad arguments of an archive."""
+
+import io
+import random
+from contextlib import closing
+
+import pytest
+
+from kvorum._cluster.change_feed import Cut
+from kvorum_cli.archive.changes import Changes
+from kvorum_cli.archive.lookup import Index, NotCovered
+from kvorum_cli.archive.objects import Archive
+from kvorum_cli.archive.s3_store import reason_of
+from kvorum_cli.archive.segment_file import SegmentReader, SegmentWriter
+from kvorum_cli.archive.store import DirectoryStore
+from kvorum_cli.archive.tail import NewBase, Tail, append
+from kvorum_cli.main import run
+from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
+from kvorum_proto.command_pb2 import ChangePage
+from kvorum_proto.wire.backup_file import CorruptBackup
+
+SECOND = 1_000_000
+
+
+def page_of(text):
+    """Parse writes of the form KEY@TIME or KEY@TIME:TRANSACTION@PREPARED, from revision 1."""
+    page = ChangePage()
+    for revision, word in enumerate(text.split(), 1):
+        key, time, *author = word.replace(":", "@").split("@")
+        item = {"key": key.encode(), "mod_revision": revision, "version": 1}
+        change = page.changes.add(item=item, time_us=int(time))
+        if author:
+            change.author.transaction, change.author.started_us = author[0].encode(), int(author[1])
+    return page
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "keys"),
+    [
+        pytest.param("a@5 b@6", "x@6 y@4", "a", id="prefix of each partition"),
+        pytest.param("a@5:T@5", "x@6 y@9:T@8", "ay", id="split transaction"),
+        pytest.param("a@7:T@4", "x@7:T@5", "ax", id="prepared everywhere"),
+        pytest.param("a@7:T@4", "x@7:T@6", "", id="prepared in one partition"),
+        pytest.param("a@5:T@5 b@6:U@6", "x@7:U@6 x@9:T@8", "abx", id="earlier write to a key"),
+        pytest.param("a@1 b@1 c@1:T@1", "", "ab", id="other parts may follow the segment"),
+    ],
+)
+def test_time_selects_whole_transactions(first, second, keys):
+    with closing(Changes([SegmentGroup(cut=2, through=3)] * 2, 5, None)) as changes:
+        changes.add(1, page_of(first))
+        changes.add(2, page_of(second))
+        changes.finish()
+        assert b"".join(one[0] for g in (1, 2) for one in changes.records(g)) == keys.encode()
+
+
+def archive_of(root, clocks, cluster="ab" * 16):
+    """Write a segment for each pair of the leaders' and the follower's time in seconds."""
+    archive = Archive(DirectoryStore(root), cluster)
+    tail, base = Tail.read(archive), NewBase(ArchiveBase(first_segment=1), [1])
+    for revision, (leaders, follower) in enumerate(clocks, 1):
+        groups = [SegmentGroup(start=revision, cut=revision, through=revision)]
+        cut = Cut(leaders * SECOND, (leaders - follower) * SECOND, groups, b"")
+        header, file = tail.next_header(cut, base, 0), io.BytesIO()
+        header.cluster_id = bytes.fromhex(cluster)
+        tail = append(archive, header, file, SegmentWriter(file, header).finish())
+    return archive
+
+
+@pytest.mark.parametrize("error", [-900, 900])
+def test_times_while_the_leaders_clock_was_wrong_are_rejected(tmp_path, error):
+    clocks = [(t + error * (t in (1020, 1030)), t + 200) for t in range(1000, 1060, 10)]
+    index = Index(archive_of(tmp_path, clocks))
+    assert [index.at(t * SECOND).number for t in (1000, 1005, 1010, 1045)] == [1, 2, 2, 6]
+    for time in (999, 1015, 1025, 1035, 1051):
+        with pytest.raises(NotCovered):
+            index.at(time * SECOND)
+
+
+def test_restore_does_not_choose_between_clusters(tmp_path, capsys):
+    names = [archive_of(tmp_path, [(n, n)], str(n) * 32).location for n in (1, 2)]
+    assert run(["backup", "restore", str(tmp_path), "--data", str(tmp_path / "new")]) == 2
+    error = capsys.readouterr().err
+    assert all(name in error for name in names)
+
+
+def test_every_modification_of_a_segment_is_detected():
+    writer, chance = SegmentWriter(file := io.BytesIO(), SegmentHeader(number=1)), random.Random(1)
+    writer.page(1, page_of("a@1 b@2:T@1"))
+    writer.finish()
+    data = file.getvalue()
+    for at in range(len(data)):
+        other = bytes([data[at] ^ chance.randrange(1, 256)])
+        for changed in (data[:at], data[:at] + other + data[at + 1 :], data + other):
+            with pytest.raises(CorruptBackup):
+                list(SegmentReader(io.BytesIO(changed), "segment").pages())
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "Error performing GET http://ann:hunter2@127.0.0.1:1/b?X-Amz-Signature=hunter2",
+        "status code: 403 Forbidden: <?xml?>\n<Code>Denied</Code><Token>hunter2</Token>",
+        "status code: 403 Forbidden: hunter2",
+        "invalid value hunter2",
+    ],
+)
+def test_store_errors_omit_credentials(message, monkeypatch):
+    monkeypatch.setenv("AWS_SESSION_TOKEN", "hunter2")
+    assert "hunter2" not in reason_of(message)
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        ("follow s3://ann:hunter2@bucket/x", "credentials in AWS_ACCESS_KEY_ID"),
+        ("follow s3:/bucket", "s3://BUCKET/PREFIX"),
+        ("follow . --keep 30", "has no unit"),
+        ("inspect .", "without an archive"),
+        ("restore . --data new --to 17", "must be a time"),
+        ("restore . --data new --revision-bump 5", "--revision-min"),
+    ],
+)
+def test_bad_arguments_are_rejected(command, words, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert run(["backup", *command.split()]) == 2
+    error = capsys.readouterr().err
+    assert words in error
+    assert "hunter2" not in error
+    assert list(tmp_path.iterdir()) == []
