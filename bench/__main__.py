@@ -10,6 +10,7 @@
     python -m bench availability   recovery from faults with TLS, auth and many clients
     python -m bench expiring       memory, restart and expiry with --keys keys that have a TTL
     python -m bench history        memory, lists and updates with a full undo budget, and without
+    python -m bench archive        lag, CPU time and restore of a continuous backup
 
 docs/develop/benchmarks.md explains the results.
 """
@@ -22,6 +23,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from bench import (
+    archive,
     availability,
     etcd_api,
     expiring,
@@ -46,7 +48,7 @@ ROWS = {
     "availability": availability.ROWS,
 }
 """The workloads that ``--rows`` selects from."""
-BENCHMARKS = (*ROWS, "transactions", "storage", "large", "expiring", "history")
+BENCHMARKS = (*ROWS, "transactions", "storage", "large", "expiring", "history", "archive")
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -80,6 +82,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             return cases
         case "large":
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
+        case "archive":
+            results = await archive.measure(directory, gib or 1, rounds, _log)
         case "history":
             results = await history.measure(directory, gib or 0.5, seconds, rounds, _log)
         case "expiring":

@@ -8,13 +8,16 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from datetime import datetime
 from itertools import chain, islice
+from typing import BinaryIO
 
 import click
 
 from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
+from kvorum_cli.archive.lookup import is_archive
+from kvorum_cli.commands.archive import archived_state
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
@@ -56,7 +59,7 @@ DIFF_LINES_MAX = 2000
 )
 @click.option("--to", type=Point(), metavar="REVISION|TIME", help="The state to return to.")
 @click.option("--before", type=Point(), metavar="REVISION|TIME", help="The first change to undo.")
-@click.option("--from-backup", metavar="FILE", help="Return to the state in this backup.")
+@click.option("--from-backup", metavar="FILE|ARCHIVE", help="Read the state from a backup.")
 @click.option("--skip-conflicts", is_flag=True, help="Omit keys that change after the preview.")
 @click.option("--diff", is_flag=True, help="Show how the values will change.")
 @click.option("--dry-run", is_flag=True, help="List all keys that differ; write nothing.")
@@ -87,12 +90,10 @@ def revert(
         raise click.UsageError("give either KEY, --prefix or --everything")
     if "" in (key, prefix):
         raise click.UsageError("KEY or --prefix is empty; name the keys, or use --everything")
-    if sum(one is not None for one in (to, before, from_backup)) != 1:
-        raise click.UsageError("give either --to, --before or --from-backup")
     name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
     patterns = [os.fsencode(one) for one in match]
     with (
-        nullcontext() if from_backup is None else open_input(from_backup) as file,
+        _backup_file(from_backup, to, before) as file,
         progress_bar("comparing", in_bytes=False),
     ):
         plan = call(
@@ -103,7 +104,7 @@ def revert(
                 match=patterns or None,
                 exclude=map(os.fsencode, exclude),
                 only=only or None,
-                to=to,
+                to=None if file else to,
                 before=before,
                 from_backup=file,
                 diff=diff,
@@ -115,6 +116,26 @@ def revert(
             earlier = "" if only or exclude else ", now or in the earlier state"
             write_note(f"no key matches {escape(word)}{earlier}")
     _carry_out(plan, skip_conflicts=skip_conflicts, diff=diff, dry_run=dry_run, yes=yes)
+
+
+@contextmanager
+def _backup_file(
+    source: str | None, to: int | datetime | None, before: int | datetime | None
+) -> Iterator[BinaryIO | None]:
+    """Validate the target, and yield the backup that holds it, if any."""
+    points = (to is not None) + (before is not None)
+    if source is not None and is_archive(source):
+        # The latest state of an archive usually contains the mistake.
+        if to is None or before is not None:
+            raise click.UsageError("with an archive, give --to with a time before the mistake")
+        with archived_state(source, to) as state:
+            yield state.file
+    elif points + (source is not None) != 1:
+        hint = f"; {source} is not an archive" if source else ""
+        raise click.UsageError(f"give either --to, --before or --from-backup{hint}")
+    else:
+        with nullcontext() if source is None else open_input(source) as file:
+            yield file
 
 
 def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool, yes: bool) -> None:

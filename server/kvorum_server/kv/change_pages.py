@@ -8,7 +8,7 @@ from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import EVENT_KEY, events, mod_revision
 from kvorum_server.kv.sessions.lease import LeaseTable
-from kvorum_server.kv.timeline_queries import CURSOR
+from kvorum_server.kv.versions.event_search import CURSOR
 from kvorum_server.kv.versions.mvcc import Versions, fill_item, lease_of
 from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.kv.versions.timeline import trailer_of
