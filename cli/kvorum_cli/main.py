@@ -56,7 +56,7 @@ SECTIONS = {
         "lease": "kvorum_cli.commands.lease",
     },
     "History and copies": {
-        "history": "kvorum_cli.commands.browse",
+        "history": "kvorum_cli.commands.history",
         "revert": "kvorum_cli.commands.revert",
         "export": "kvorum_cli.commands.export",
         "import": "kvorum_cli.commands.importing",

@@ -52,6 +52,7 @@ from kvorum._errors import (
 from kvorum._io.channel import Transport
 from kvorum._io.connector import TLS
 from kvorum._kv.fence import Fence
+from kvorum._kv.history import BulkChange
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import BlockingLease, Lease
 from kvorum._kv.watch import BlockingWatch, Watch
@@ -165,6 +166,7 @@ __all__ = [
     "BlockingTypedWatch",
     "BlockingView",
     "BlockingWatch",
+    "BulkChange",
     "Busy",
     "Client",
     "ClientClosed",

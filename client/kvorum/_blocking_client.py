@@ -144,6 +144,7 @@ class Client(Blocking[AsyncClient]):
     get_many = blocking(AsyncClient.get_many)
     scan = iterating(AsyncClient.scan)
     list_level = iterating(AsyncClient.list_level)
+    folded_history = iterating(AsyncClient.folded_history)
     history = blocking(AsyncClient.history)
     revert = blocking(AsyncClient.revert)
     restore_point = blocking(AsyncClient.restore_point)

@@ -45,6 +45,7 @@ T = TypeVar("T")
     "_caller",
     scan="scan",
     list_level="list_level",
+    folded_history="folded_history",
     update=None,
     close=None,
     endpoints=None,

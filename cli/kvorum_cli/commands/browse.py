@@ -1,19 +1,17 @@
-"""The commands that find keys: ls, du and history."""
+"""The commands that find keys: ls and du."""
 
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 import click
 
-from kvorum import AsyncClient, Event, Item
-from kvorum_cli.commands.kv import quoted_key, stale_option
-from kvorum_cli.exits import Exit, Stop
+from kvorum import AsyncClient, Item
+from kvorum_cli.commands.kv import stale_option
 from kvorum_cli.settings import Command, Number, call, settings
-from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
+from kvorum_cli.views.output import escape, json_field, write_json, write_line
 from kvorum_cli.views.table import human_size
 
 
@@ -139,73 +137,3 @@ async def usage_by_prefix(
             usage.size_bytes += len(item.key) + len(item.value)
     while path:
         yield path.pop()
-
-
-@click.command(
-    cls=Command,
-    examples="""
-    kvorum history config/color
-    kvorum history --prefix config/ --limit 5 --output json
-    """,
-)
-@click.argument("key", required=False)
-@click.option("--prefix", metavar="PREFIX", help="List the changes of all keys with this prefix.")
-@click.option(
-    "--limit", type=Number(0, 1 << 32), default=100, metavar="N", help="Show N; 0 for all. [100]"
-)
-@click.option("--long", is_flag=True, help="Print all fields of KEY to a pipe or file too.")
-def history(key: str | None, prefix: str | None, limit: int, long: bool) -> None:
-    """List the changes of KEY or a prefix, newest first.
-
-    Prints one tab-separated line per change: revision, time, author, put or delete, key and value,
-    escaped as in 'kvorum scan'. For KEY, a pipe or file gets only the revision, put or delete, and
-    the value. Deleted keys are included. Compaction discards old changes.
-    """
-    if (key is None) == (prefix is None):
-        raise click.UsageError("give either KEY or --prefix")
-    name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
-    subject, given = ("prefix", stem or b"") if name is None else ("key", name)
-    events = call(
-        lambda client: client.history(name, prefix=stem, limit=limit and limit + 1),
-        quoted_key(given),
-    )
-    if not events:
-        raise Stop(
-            Exit.NOT_FOUND, f"{subject} {quoted_key(given)} not found in the retained history"
-        )
-    shown = events[: limit or None]
-    has_more = len(events) > len(shown)
-    if settings().json:
-        versions = list(map(_json_version, shown))
-        write_json({**json_field(subject, given), "versions": versions, "more": has_more})
-        return
-    is_long = long or name is None or sys.stdout.isatty()
-    for event in shown:
-        change = f"{_origin(event)}\t{event.kind}\t{escape(event.key)}" if is_long else event.kind
-        value = f"\t{escape(event.value)}" if event.kind == "put" else ""
-        write_line(f"{event.revision}\t{change}{value}")
-    if has_more:
-        sys.stdout.flush()
-        write_note("older versions exist; --limit 0 lists all")
-
-
-def _origin(event: Event) -> str:
-    if event.time is None:
-        return "unknown\t(unknown)"
-    author = "(expired)" if event.expired else escape(event.user.encode()) or "(anonymous)"
-    return f"{event.time.isoformat(timespec='microseconds')}\t{author}"
-
-
-def _json_version(event: Event) -> dict[str, object]:
-    fields: dict[str, object] = {
-        "revision": event.revision,
-        "kind": event.kind,
-        **json_field("key", event.key),
-        "time": event.time and event.time.isoformat(timespec="microseconds"),
-        "user": event.user or None,
-        "expired": event.expired,
-    }
-    if event.kind == "put":
-        fields |= json_field("value", event.value)
-        fields |= {"version": event.version, "lease": event.lease}
-    return fields

@@ -1,17 +1,16 @@
 """The methods that list one level of the key hierarchy, and the retained versions of a key."""
 
 import asyncio
-import heapq
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from itertools import islice
 
 from kvorum._core import scan as _scan
-from kvorum._core.results import RANGE, event_of
+from kvorum._core.results import RANGE
 from kvorum._errors import Compacted, DeadlineExceeded, InvalidRequest
 from kvorum._io.caller import Caller
+from kvorum._kv.history import Bulk, BulkChange, Selection, as_event, as_filters, folded
 from kvorum._kv.key_value import KeyValue, allow_staleness
 from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._kv.watch import NOTHING_WRITTEN, Watch, put_of
@@ -24,10 +23,8 @@ from kvorum._operations import (
     prefix_end,
     range_of,
 )
-from kvorum._types import Bytes, Duration, Event, Item, LevelEntry, ScanResult
-from kvorum_proto.command_pb2 import HistoryEvent, Query
-from kvorum_proto.kv_pb2 import WatchEvent
-from kvorum_proto.times import from_microseconds
+from kvorum._types import Bytes, Duration, Event, Item, LevelEntry, ScanResult, Time
+from kvorum_proto.command_pb2 import Query
 
 PAGE_ITEMS_MIN = 32
 PAGE_ITEMS_MAX = 1000
@@ -101,26 +98,33 @@ class BrowsingMethods(KeyValue):
         key: Bytes | None = None,
         *,
         prefix: Bytes | None = None,
+        since: int | Time | None = None,
+        until: int | Time | None = None,
+        author: str | None = None,
         limit: int = 100,
         timeout: Duration | None = None,
     ) -> tuple[Event, ...]:
         """Return the puts and deletes that have not been compacted, with their times and users.
 
-        A node searches the retained changes of a whole partition, so this is much slower than
-        `get`. Use it for inspection, not in the request path of an application.
+        For a large prefix, a node searches the changes of whole partitions. `since` and `until`
+        shorten the search. A prefix and the filters require feature level 6.
 
         Args:
             key: A single key. It may have been deleted.
-            prefix: Select the keys with this prefix instead. Requires feature level 6.
+            prefix: Select the keys with this prefix instead.
+            since: The earliest revision or time to include.
+            until: The latest revision or time to include.
+            author: Only the changes of this user, or of `"(anonymous)"` or `"(expired)"`.
             limit: The maximum number of events; 0 means no limit.
             timeout: The longest time to wait for the search to advance, in seconds.
 
         Returns:
             The latest events, newest first. Those of different partitions are ordered by time. For
-            a single key, the current value is included regardless of its age.
+            a single key without filters, the current value is included regardless of its age.
 
         Raises:
             Compacted: Compaction repeatedly discarded the revisions that were being searched.
+            SeveralPartitions: A bound is a revision and the prefix spans partitions.
 
         Example::
 
@@ -131,20 +135,54 @@ class BrowsingMethods(KeyValue):
         """
         first, range_end = key_or_prefix(key, prefix)
         count = min(as_whole(limit, "limit"), UINT32_MAX)
+        filters = as_filters(since, until, author)
         timeline = await Timeline.of(self._caller, first, range_end, timeout, "history")
+        if (prefix, since, until, author) != (None, None, None, None):
+            changes = Selection(timeline, *filters).changes(count)
+            return tuple([as_event(change) async for _, change in changes])
         await timeline.now()  # waits for committed transactions
-        if prefix is not None:
-            timeline.require("the history of a prefix")
-            lists = [
-                [change async for change in timeline.changes(group, limit=count)]
-                for group in timeline.groups
-            ]
-            merged = heapq.merge(*lists, key=lambda change: -change.time_us)
-            return tuple(map(_event_of, islice(merged, count or None)))
         for _ in range(HISTORY_ATTEMPTS - 1):
             with suppress(Compacted):
                 return await self._history(timeline, count)
         return await self._history(timeline, count)
+
+    def folded_history(
+        self,
+        *,
+        prefix: Bytes,
+        since: int | Time | None = None,
+        until: int | Time | None = None,
+        author: str | None = None,
+        timeout: Duration | None = None,
+    ) -> AsyncIterator[Event | BulkChange]:
+        """Iterate over the `history` of a prefix, with one entry per bulk change.
+
+        Args:
+            prefix: Select the keys with this prefix.
+            since: As in `history`.
+            until: As in `history`.
+            author: As in `history`.
+            timeout: The deadline for each request, in seconds.
+
+        Returns:
+            An iterator over the changes, newest first.
+
+        Example::
+
+            async for change in kv.folded_history(prefix="app/", since="1h ago"):
+                print(change)
+        """
+        keys, filters = key_or_prefix(None, prefix), as_filters(since, until, author)
+
+        async def pages() -> AsyncIterator[Iterable[Event | BulkChange]]:
+            timeline = await Timeline.of(self._caller, *keys, timeout, "history")
+            async for one in folded(Selection(timeline, *filters).changes()):
+                if isinstance(one, Bulk):
+                    yield [BulkChange(one.kind, one.prefix, len(one.keys), as_event(one.first))]
+                else:
+                    yield [one]
+
+        return _scan.Paged(pages())
 
     async def _history(self, timeline: Timeline, limit: int) -> tuple[Event, ...]:
         key, timeout, (group,) = timeline.key, timeline.timeout, timeline.groups
@@ -159,20 +197,11 @@ class BrowsingMethods(KeyValue):
             events.append(put_of(item))
         if timeline.is_recorded:
             changes = timeline.changes(group, after=oldest, limit=limit)
-            events += reversed([_event_of(change) async for change in changes])
+            events += reversed([as_event(change) async for change in changes])
         elif (newest := (await timeline.now())[group]) > oldest:
             async with self.watch(key, from_revision=oldest + 1, timeout=timeout) as watch:
                 await _collect(watch, newest, events, self._caller.seconds(timeout))
         return tuple(reversed(events))
-
-
-def _event_of(change: HistoryEvent) -> Event:
-    return replace(
-        event_of(WatchEvent(item=change.item)),
-        time=from_microseconds(change.time_us) if change.time_us else None,
-        user=change.author.name,
-        expired=change.author.expired,
-    )
 
 
 async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: float) -> None:

@@ -236,3 +236,15 @@ def test_txn_warns_once_about_an_implicit_delete_of_all_keys(
         file.write_text(f"then\n{statement}")
         assert warning_of(kvorum, "txn", "--file", str(file)).count("\n") == warnings
         assert store.count() == 0
+
+
+def test_history_folds_a_prefix_delete_and_filters(kvorum, store):
+    for number in range(12):
+        store.put(f"{{fold}}/{number}", "")
+    revision = str(store.delete_range(prefix="{fold}/").revision)
+    command = ("history", "--prefix", "{fold}", "--since", revision)
+    first, _, *fields = kvorum(*command, "--fold").split("\t")
+    assert [first, *fields] == [revision, "(anonymous)", "delete", "{fold}/*", "(12 keys)\n"]
+    assert len(kvorum(*command).splitlines()) == len(kvorum.json(*command)["versions"]) == 12
+    assert "no matching change" in kvorum(*command, "--author", "ada", code=1)
+    assert "is after until" in kvorum(*command, "--until", "1", code=5)

@@ -97,6 +97,8 @@ def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
             if isinstance(value, Message):
                 fill(value, key, depth=depth + 1)
                 continue
+            if field.message_type.GetOptions().map_entry:
+                continue
             oneofs = field.message_type.oneofs
             kinds = [kind.name for kind in oneofs[0].fields] if oneofs else [""]
             for kind in kinds:
@@ -177,6 +179,7 @@ NAMESPACED = {
     *("transaction", "run_transaction", "lease", "lease_info"),
     *("lock", "read_write_lock", "semaphore", "election", "queue", "party", "locks", "break_lock"),
     *("barrier", "double_barrier", "typed", "run_as_leader", "list_level", "history"),
+    "folded_history",
     *("revert", "apply_revert", "restore_point"),
 }
 CLUSTER_WIDE = {

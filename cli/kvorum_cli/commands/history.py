@@ -1,0 +1,134 @@
+"""``kvorum history``: list the changes of a key or a prefix."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import AsyncIterator
+from datetime import datetime
+
+import click
+
+from kvorum import AsyncClient, BulkChange, Event
+from kvorum_cli.commands.kv import Point, quoted_key
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.settings import Command, Number, call, settings
+from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
+
+
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum history config/color
+    kvorum history --prefix config/ --since '2h ago' --author deploy
+    kvorum history --prefix config/ --limit 5 --output json
+    """,
+)
+@click.argument("key", required=False)
+@click.option("--prefix", metavar="PREFIX", help="List the changes of all keys with this prefix.")
+@click.option("--since", type=Point(), metavar="REVISION|TIME", help="Omit earlier changes.")
+@click.option("--until", type=Point(), metavar="REVISION|TIME", help="Omit later changes.")
+@click.option("--author", metavar="NAME", help="A user, '(anonymous)' or '(expired)'.")
+@click.option(
+    "--limit", type=Number(0, 1 << 32), default=100, metavar="N", help="Show N; 0 for all. [100]"
+)
+@click.option("--fold/--no-fold", default=None, help="One line per bulk change. [in a terminal]")
+@click.option("--long", is_flag=True, help="Print all fields of KEY to a pipe or file too.")
+def history(
+    *,
+    key: str | None,
+    prefix: str | None,
+    since: int | datetime | None,
+    until: int | datetime | None,
+    author: str | None,
+    limit: int,
+    fold: bool | None,
+    long: bool,
+) -> None:
+    """List the changes of KEY or a prefix, newest first.
+
+    Prints one tab-separated line per change: revision, time, author, put or delete, key and value,
+    escaped as in 'kvorum scan'. For KEY, a pipe or file gets only the revision, put or delete, and
+    the value. Deleted keys are included. Compaction discards old changes.
+    """
+    if (key is None) == (prefix is None):
+        raise click.UsageError("give either KEY or --prefix")
+    as_json, is_terminal = settings().json, sys.stdout.isatty()
+    if fold and as_json:
+        raise click.UsageError("--fold applies only to text; omit it or --output json")
+    name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
+    subject, given = ("prefix", stem or b"") if name is None else ("key", name)
+    must_fold = name is None and not as_json and (is_terminal if fold is None else fold)
+
+    async def show(kv: AsyncClient) -> int:
+        if must_fold:
+            changes = kv.folded_history(prefix=given, since=since, until=until, author=author)
+            return await _write_folded(changes, limit)
+        events = await kv.history(
+            name, prefix=stem, since=since, until=until, author=author, limit=limit and limit + 1
+        )
+        shown = events[: limit or None]
+        if as_json and events:
+            versions, has_more = list(map(_json_version, shown)), len(events) > len(shown)
+            write_json({**json_field(subject, given), "versions": versions, "more": has_more})
+        else:
+            for event in shown:
+                write_line(_line(event, is_long=long or name is None or is_terminal))
+        return len(events)
+
+    count = call(show, quoted_key(given))
+    if not count:
+        problem = "has no matching change" if since or until or author else "not found"
+        raise Stop(
+            Exit.NOT_FOUND, f"{subject} {quoted_key(given)} {problem} in the retained history"
+        )
+    if 0 < limit < count and not as_json:
+        sys.stdout.flush()
+        hint = "" if must_fold or name else ", and --fold prints one line per bulk change"
+        write_note(f"older versions exist; --limit 0 lists all{hint}")
+
+
+async def _write_folded(changes: AsyncIterator[Event | BulkChange], limit: int) -> int:
+    """Print up to `limit` lines. Return their number, plus one if there are more."""
+    count = 0
+    async for one in changes:
+        count += 1
+        if 0 < limit < count:
+            break
+        write_line(_bulk_line(one) if isinstance(one, BulkChange) else _line(one, is_long=True))
+        sys.stdout.flush()
+    return count
+
+
+def _line(event: Event, *, is_long: bool) -> str:
+    change = f"{_origin(event)}\t{event.kind}\t{escape(event.key)}" if is_long else event.kind
+    value = f"\t{escape(event.value)}" if event.kind == "put" else ""
+    return f"{event.revision}\t{change}{value}"
+
+
+def _bulk_line(bulk: BulkChange) -> str:
+    # The first revision and time are those that 'kvorum revert --before' needs.
+    first, keys = bulk.first, f"{escape(bulk.prefix)}*\t({bulk.key_count} keys)"
+    return f"{first.revision}\t{_origin(first)}\t{bulk.kind}\t{keys}"
+
+
+def _origin(event: Event) -> str:
+    if event.time is None:
+        return "unknown\t(unknown)"
+    author = "(expired)" if event.expired else escape(event.user.encode()) or "(anonymous)"
+    return f"{event.time.isoformat(timespec='microseconds')}\t{author}"
+
+
+def _json_version(event: Event) -> dict[str, object]:
+    fields: dict[str, object] = {
+        "revision": event.revision,
+        "kind": event.kind,
+        **json_field("key", event.key),
+        "time": event.time and event.time.isoformat(timespec="microseconds"),
+        "user": event.user or None,
+        "expired": event.expired,
+    }
+    if event.kind == "put":
+        fields |= json_field("value", event.value)
+        fields |= {"version": event.version, "lease": event.lease}
+    return fields

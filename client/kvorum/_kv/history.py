@@ -1,0 +1,239 @@
+"""Select past changes by time and author, and fold the changes of a bulk operation."""
+
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from os.path import commonprefix
+
+from kvorum._core.results import event_of
+from kvorum._errors import Compacted, FutureRevision, InvalidRequest
+from kvorum._kv.timeline import Timeline, as_point
+from kvorum._types import Event, Time
+from kvorum_proto.command_pb2 import HistoryEvent
+from kvorum_proto.kv_pb2 import WatchEvent
+from kvorum_proto.times import from_microseconds, to_microseconds
+
+BULK_KEYS_MIN = 10
+BULK_GAP_US_MAX = 500_000
+"""A longer pause ends a bulk change."""
+BULK_CHANGES_MAX = 100_000
+"""A bulk change ends this many changes later, so that a steady load does not extend it forever."""
+
+Change = tuple[int, HistoryEvent]
+"""A change with its group."""
+
+
+@dataclass(frozen=True, slots=True)
+class BulkChange:
+    """A transaction, or one author's puts or deletes in quick succession, of ten or more keys.
+
+    Returned by `AsyncClient.folded_history`; users do not construct it.
+
+    Attributes:
+        kind: `"put"`, `"delete"`, or `"change"` for both.
+        prefix: The common prefix of the keys.
+        key_count: The number of keys.
+        first: The earliest change.
+    """
+
+    kind: str
+    prefix: bytes
+    key_count: int
+    first: Event
+
+
+def as_filters(
+    since: int | Time | None, until: int | Time | None, author: str | None
+) -> tuple[int | datetime | None, int | datetime | None, str | None]:
+    """Validate the arguments of a `Selection`."""
+    if not isinstance(author, str | None):
+        raise TypeError(f"author must be a str, not {type(author).__name__}")
+    if author == "":
+        raise InvalidRequest("the author is empty; give a user, (anonymous) or (expired)")
+    start = None if since is None else as_point(since, "since")
+    end = None if until is None else as_point(until, "until")
+    revisions = [one for one in (start, end) if isinstance(one, int) and one]
+    times = [one for one in (start, end) if isinstance(one, datetime)]
+    if revisions != sorted(revisions) or times != sorted(times):
+        raise InvalidRequest(f"since ({start}) is after until ({end}); swap them")
+    return start, end, author
+
+
+def as_event(change: HistoryEvent) -> Event:
+    return replace(
+        event_of(WatchEvent(item=change.item)),
+        time=from_microseconds(change.time_us) if change.time_us else None,
+        user=change.author.name,
+        expired=change.author.expired,
+    )
+
+
+def author_label(change: HistoryEvent) -> str:
+    if not change.time_us:
+        return "(unknown)"
+    return "(expired)" if change.author.expired else change.author.name or "(anonymous)"
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """Filters for the changes of `timeline`. The bounds are inclusive."""
+
+    timeline: Timeline
+    since: int | datetime | None = None
+    until: int | datetime | None = None
+    author: str | None = None
+
+    async def changes(self, limit: int = 0) -> AsyncIterator[Change]:
+        """Yield up to `limit` changes, newest first, with the groups merged by time."""
+        self.timeline.require("the history of a prefix, or with a filter,")
+        for bound in (self.since, self.until):
+            if isinstance(bound, int):
+                await self.timeline.at(bound)  # rejects a range in several partitions
+        newest = await self.timeline.now()  # waits for committed transactions
+        streams = {group: self._of_group(group, last, limit) for group, last in newest.items()}
+        heads = {g: head for g, one in streams.items() if (head := await anext(one, None))}
+        while heads:
+            group = max(heads, key=lambda one: heads[one].time_us)
+            yield group, heads[group]
+            if (limit := limit - 1) == 0:
+                return
+            if head := await anext(streams[group], None):
+                heads[group] = head
+            else:
+                del heads[group]
+
+    async def _revision_at(self, group: int, moment: datetime) -> int:
+        """Return 0 if it is unknown. The history must stay readable if a clock was wrong."""
+        with suppress(Compacted, FutureRevision, InvalidRequest):
+            return (await replace(self.timeline, groups=(group,)).at(moment))[group]
+        return 0
+
+    async def _of_group(self, group: int, newest: int, limit: int) -> AsyncIterator[HistoryEvent]:
+        since, until, first_us, last_us = self.since or 1, self.until, None, None
+        if isinstance(since, datetime):
+            first_us = to_microseconds(since)
+            since = await self._revision_at(group, since - timedelta(microseconds=1)) + 1
+        if isinstance(until, datetime):
+            last_us = to_microseconds(until)
+            until = await self._revision_at(group, until)
+            if not until and await self._starts_after(group, last_us):
+                return
+        async for change in self.timeline.changes(
+            group,
+            after=since - 1,
+            until=min(until or newest, newest),
+            limit=limit if (first_us, last_us, self.author) == (None, None, None) else 0,
+            allow_compacted=True,
+        ):
+            if (
+                (first_us is None or change.time_us >= first_us)
+                and (last_us is None or change.time_us <= last_us)
+                and self.author in (None, author_label(change))
+            ):
+                yield change
+
+    async def _starts_after(self, group: int, time_us: int) -> bool:
+        result = (await replace(self.timeline, groups=(group,)).query_time(time_us))[group]
+        return not (result.revision or result.undated_revision or result.misdated_revision)
+
+
+async def writes(changes: AsyncIterator[Change]) -> AsyncIterator[tuple[int, list[HistoryEvent]]]:
+    """Yield the changes of each revision together, with their group."""
+    position, write = (0, 0), list[HistoryEvent]()
+    async for group, change in changes:
+        if write and position != (group, change.item.mod_revision):
+            yield position[0], write
+            write = []
+        position = group, change.item.mod_revision
+        write.append(change)
+    if write:
+        yield position[0], write
+
+
+def _kind_of(write: list[HistoryEvent]) -> str:
+    kinds = {"put" if change.item.version else "delete" for change in write}
+    return kinds.pop() if len(kinds) == 1 else "change"
+
+
+def signature_of(group: int, write: list[HistoryEvent]) -> str:
+    """Return a string that is equal for the revisions that may form one bulk change."""
+    first, kind = write[0], _kind_of(write)
+    if first.author.transaction:
+        return first.author.transaction.hex()
+    if kind == "change" or not first.time_us:
+        return f"{group}.{first.item.mod_revision}"
+    # Without auth, only the top-level directory distinguishes concurrent writers.
+    directory = first.item.key[: first.item.key.find(b"/", 1, 64) + 1] if kind == "put" else b""
+    return f"{kind}.{first.author.user}.{first.author.expired:d}.{directory.hex()}"
+
+
+@dataclass(slots=True)
+class Bulk:
+    """A `BulkChange` that is being collected. It changes no key twice."""
+
+    signature: str
+    kind: str
+    prefix: bytes
+    first: HistoryEvent
+    position: int
+    """The number of later changes."""
+    keys: set[bytes] = field(default_factory=set)
+    spans: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """The first and the last revision in each group."""
+
+    def add(self, group: int, write: list[HistoryEvent]) -> None:
+        keys, revision = [change.item.key for change in write], write[0].item.mod_revision
+        self.keys.update(keys)
+        self.prefix = commonprefix([self.prefix, *keys])  # noqa: RUF071 - keys are not paths
+        self.first = write[-1]
+        self.spans[group] = revision, self.spans.get(group, (0, revision))[1]
+        if self.kind != _kind_of(write):
+            self.kind = "change"
+
+    def is_complete(self, time_us: int, position: int) -> bool:
+        is_paused = not time_us or abs(self.first.time_us - time_us) > BULK_GAP_US_MAX
+        return is_paused or position - self.position > BULK_CHANGES_MAX
+
+
+async def folded(changes: AsyncIterator[Change]) -> AsyncIterator[Event | Bulk]:
+    """Yield `changes`, with each bulk change in the place of its newest change."""
+    pending: deque[tuple[HistoryEvent, Bulk, bool]] = deque()
+    growing: dict[str, Bulk] = {}
+    listed_at: dict[bytes, int] = {}
+    position = 0
+
+    def pop() -> list[Event | Bulk]:
+        change, bulk, is_newest = pending.popleft()
+        if growing.get(bulk.signature) is bulk:
+            del growing[bulk.signature]
+        for key in bulk.keys if is_newest else ():
+            if listed_at[key] == bulk.position:
+                del listed_at[key]
+        if len(bulk.keys) < BULK_KEYS_MIN:
+            return [as_event(change)]
+        return [bulk] if is_newest else []
+
+    async for group, write in writes(changes):
+        first, signature = write[0], signature_of(group, write)
+        while pending and pending[0][1].is_complete(first.time_us, position):
+            for line in pop():
+                yield line
+        bulk = growing.get(signature)
+        if (
+            bulk is None
+            or bulk.is_complete(first.time_us, position)
+            # The changes of each key must stay in order.
+            or any(listed_at.get(one.item.key, -1) >= bulk.position for one in write)
+        ):
+            bulk = Bulk(signature, _kind_of(write), first.item.key, first, position)
+            growing[signature] = bulk
+        for number, change in zip(range(len(bulk.keys), BULK_KEYS_MIN), write, strict=False):
+            pending.append((change, bulk, number == 0))
+        bulk.add(group, write)
+        listed_at.update((one.item.key, bulk.position) for one in write)
+        position += len(write)
+    while pending:
+        for line in pop():
+            yield line
