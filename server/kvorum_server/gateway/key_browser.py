@@ -12,7 +12,6 @@ from kvorum import (
     Conflict,
     DeadlineExceeded,
     Delete,
-    Event,
     InvalidRequest,
     Item,
     LeaseInfo,
@@ -148,26 +147,10 @@ async def _ttl_of(client: AsyncClient, item: Item) -> Json | None:
     return None
 
 
-async def read_history(client: AsyncClient, key: bytes | None, prefix: bytes | None) -> Json:
-    """Return the latest changes of `key` or `prefix`, newest first, and whether there are more."""
-    events = await client.history(key, prefix=prefix, limit=ROWS_MAX + 1, timeout=READ_SECONDS)
-    return {"events": list(map(_change, events[:ROWS_MAX])), "more": len(events) > ROWS_MAX}
-
-
-def _change(event: Event) -> Json:
-    return {
-        "revision": event.revision,
-        "kind": event.kind,
-        "key_base64": encode(event.key),
-        "time": None if event.time is None else event.time.isoformat(timespec="milliseconds"),
-        "user": event.user,
-        "expired": event.expired,
-        **preview(event.value),
-    }
-
-
-async def write_key(client: AsyncClient, key: bytes, value: bytes | None, revision: int) -> Json:
-    """Set `key` to `value` and keep its TTL, or delete the key if `value` is None.
+async def write_key(
+    client: AsyncClient, key: bytes, value: bytes | None, revision: int, *, keep_ttl: bool = True
+) -> Json:
+    """Set `key` to `value`, or delete the key if `value` is None.
 
     Raise Conflict unless the key was last written at `revision`. 0 means that it must not exist.
     """
@@ -179,7 +162,7 @@ async def write_key(client: AsyncClient, key: bytes, value: bytes | None, revisi
     else:
         expected = Item(key, b"", 0, revision, 0) if revision else None
         with suppress(Conflict):
-            written = await client.compare_and_set(key, value, expected=expected, keep_ttl=True)
+            written = await client.compare_and_set(key, value, expected=expected, keep_ttl=keep_ttl)
             return {"revision": written.revision}
     if not revision:
         raise Conflict(

@@ -52,7 +52,11 @@ class ForwardingCaller(Caller):
         call.urgent = urgent
         if idempotent:
             call.encode_alone(repeatable=True)
-        self.local.command(call, loop.time())
+        if any(submission.HasField("decide") for submission in batch.submissions):
+            # A local rejection is retried, and the retry would report an abort, not its cause.
+            self.submit(call)
+        else:
+            self.local.command(call, loop.time())
         return call, future
 
     def start_query(

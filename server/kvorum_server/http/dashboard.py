@@ -25,6 +25,7 @@ from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.config import Config
 from kvorum_server.gateway import key_browser
 from kvorum_server.gateway.gateway import Gateway
+from kvorum_server.gateway.history_browser import ChangedKeys, read_folded, read_history
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
 from kvorum_server.gateway.statuses import error_status
@@ -36,8 +37,8 @@ from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 SCRIPTS = (
-    "api bytes charts cluster dashboard diff dom editor format history key keys leases links login "
-    "nodes partitions poller recipes versions view vendor/uPlot.iife.min"
+    "api bytes change charts cluster confirm dashboard diff dom editor format history key keys "
+    "leases links login nodes partitions poller recipes versions view vendor/uPlot.iife.min"
 )
 FILES = {
     "/": ("index.html", "text/html"),
@@ -86,6 +87,8 @@ class Dashboard:
             web.put("/api/key", self._api(self._write)),
             web.delete("/api/key", self._api(self._write)),
             web.get("/api/history", self._api(_history, self._history_client)),
+            web.get("/api/change", self._api(self._change, self._history_client)),
+            web.delete("/api/change", self._api(self._change, self._history_client)),
             web.get("/api/recipes", self._api(_recipes)),
             web.get("/api/leases", self._api(_leases)),
             web.get("/api/lease", self._api(_lease)),
@@ -216,6 +219,23 @@ class Dashboard:
         key, revision = _bytes(request, "key_base64"), _integer(request, "revision", 0, default="0")
         return {**await key_browser.read_key(client, key, revision), "editable": self._is_editable}
 
+    def _require_editing(self) -> None:
+        if not self._is_editable:
+            raise_http_error(
+                403, "the dashboard is read-only; start the node with --dashboard-editing on"
+            )
+
+    async def _change(self, request: web.Request, client: AsyncClient) -> Json:
+        """Describe a bulk change, or undo it for a DELETE."""
+        if is_undo := request.method == "DELETE":
+            self._require_editing()
+        spans, signature = (request.query.get(name, "") for name in ("spans", "signature"))
+        change = await ChangedKeys.read(client, _bytes(request, "prefix_base64"), spans, signature)
+        if not is_undo:
+            return {**await change.describe(), "editable": self._is_editable}
+        self._gateway.backend(caller_of(request)).check_credentials(request.path)
+        return await change.undo()
+
     async def _write(self, request: web.Request, client: AsyncClient) -> Json:
         """Handle a PUT or DELETE from the dashboard: write or delete a key. The change is made only
         if the key's revision still equals the query parameter ``revision``.
@@ -223,10 +243,7 @@ class Dashboard:
         Other sites cannot send this request: a browser first asks for permission to send a
         cross-origin PUT or DELETE, which the node never grants.
         """
-        if not self._is_editable:
-            raise_http_error(
-                403, "the dashboard is read-only; start the node with --dashboard-editing on"
-            )
+        self._require_editing()
         key = _bytes(request, "key_base64")
         if request.method == "DELETE":
             return await key_browser.write_key(client, key, None, _integer(request, "revision", 1))
@@ -240,7 +257,8 @@ class Dashboard:
                 "server option value_bytes_max",
             )
         self._gateway.backend(caller_of(request)).check_credentials(request.path)
-        return await key_browser.write_key(client, key, value, revision)
+        keep_ttl = "permanent" not in request.query
+        return await key_browser.write_key(client, key, value, revision, keep_ttl=keep_ttl)
 
 
 def _status_of(error: KvorumError) -> int:
@@ -252,9 +270,12 @@ def _status_of(error: KvorumError) -> int:
 
 
 async def _history(request: web.Request, client: AsyncClient) -> Json:
-    if "prefix_base64" in request.query:
-        return await key_browser.read_history(client, None, _bytes(request, "prefix_base64"))
-    return await key_browser.read_history(client, _bytes(request, "key_base64"), None)
+    if "prefix_base64" not in request.query:
+        return await read_history(client, _bytes(request, "key_base64"), None)
+    prefix = _bytes(request, "prefix_base64")
+    if "fold" in request.query:
+        return await read_folded(client, prefix)
+    return await read_history(client, None, prefix)
 
 
 async def _recipes(request: web.Request, client: AsyncClient) -> Json:

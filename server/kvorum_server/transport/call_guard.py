@@ -80,6 +80,7 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "/api/keys": ANY_USER,
     "/api/key": ANY_USER,
     "/api/history": ANY_USER,
+    "/api/change": ANY_USER,
     "/api/recipes": ANY_USER,
     "/api/lease": ANY_USER,
     "/v1/kv": ANY_USER,

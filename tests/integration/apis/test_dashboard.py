@@ -341,43 +341,69 @@ async def test_dashboard_shows_recipes_leases_and_charts(tmp_path: Path) -> None
 
 async def test_deleted_key_is_found_compared_and_restored(tmp_path: Path) -> None:
     async with dashboard(tmp_path, *EDITING) as (page, kv):
-        page.on("dialog", lambda dialog: dialog.accept())
-        restore = page.get_by_role("button", name="Restore")
+        undo, dialog = page.get_by_role("button", name="Undo"), page.get_by_role("dialog")
+        restore, versions = dialog.get_by_role("button", name="Restore"), page.locator("#versions")
         first = await kv.put(MARKUP, "a\nb\nc")
-        await kv.put(MARKUP, "a\n<b>\nc\nd")
+        bad = await kv.put(MARKUP, "a\n<b>\nc\nd")
         await kv.delete(MARKUP)
         await page.goto("#/keys")
         await page.get_by_role("button", name="Show recent changes").click()
         latest = page.locator("#history tbody tr").first
         await expect(latest.locator("td")).to_contain_text([":", "anonymous", MARKUP, "deleted"])
         await latest.get_by_role("link").click()
-        await expect(page.locator("#difference del")).to_have_text("- a - <b> - c - d")
-
-        await page.get_by_label("with revision").fill(str(first.revision))
-        await page.get_by_role("button", name="Compare").click()
-        await expect(page.locator("#difference del")).to_have_text(["- <b>", "- d"])
-        await expect(page.locator("#difference ins")).to_have_text(["+ b"])
-        await expect(restore).to_be_hidden()
-
-        await page.reload()
-        await expect(restore).to_be_visible()
+        await expect(versions.locator("del")).to_have_text("- a - <b> - c - d")
+        await undo.click()
+        await expect(dialog.locator("ins")).to_have_text("+ a + <b> + c + d")
         await kv.put(MARKUP, "theirs")
         await restore.click()
-        await expect(page.locator("#versions")).to_contain_text("Nothing was written")
-        await expect(page.locator("#difference ins")).to_have_text("+ theirs")
-        assert (await kv.get(MARKUP)).value == b"theirs"
+        await expect(versions).to_contain_text("Nothing was written")
+        await undo.click()
+        await expect(dialog.locator("del")).to_have_text("- theirs")
         await restore.click()
-        await expect(page.locator("#versions")).to_have_count(0)
+        await expect(versions).to_contain_text("Restored the key")
         assert (await kv.get(MARKUP)).value == b"a\n<b>\nc\nd"
 
-        plain = await kv.put("session", "plain")
-        await kv.put("session", "leased", ttl=600)
-        await page.goto(f"#/key?key=session&revision={plain.revision}")
-        await expect(page.locator("#versions")).to_contain_text("cannot be restored")
-        await expect(restore).to_be_hidden()
+        await page.goto(f"#/key?key={MARKUP}&revision={bad.revision}")
+        await expect(versions.locator("ins")).to_have_text(["+ <b>", "+ d"])
+        await page.goto(f"#/key?key={MARKUP}&revision={first.revision}")
+        await expect(versions).to_contain_text("Creates the key")
+        await page.get_by_label("with revision").fill(str(bad.revision))
+        await page.get_by_role("button", name="Compare").click()
+        await expect(versions.locator("ins")).to_have_text(["+ b"])
+        await page.get_by_role("button", name="Restore this version").click()
+        await restore.click()
+        await expect(versions).to_contain_text("Restored the key")
+        assert (await kv.get(MARKUP)).value == b"a\nb\nc"
+
+        await kv.put("session", "plain")
+        leased = await kv.put("session", "plain", ttl=600)
+        await page.goto(f"#/key?key=session&revision={leased.revision}")
+        await expect(versions).to_contain_text("Sets a TTL")
+        await undo.click()
+        await restore.click()
+        await expect(versions).to_contain_text("cannot be restored")
+        assert not (await kv.get("session")).lease
 
         await kv.put_many({f"app/{n:02}/{name}": "" for n in range(60) for name in ("host", "id")})
         await page.goto("#/keys?match=*/host")
         await page.get_by_role("link", name="Next page").click()
         names = page.locator(".keys td:first-child")
         await expect(names).to_have_text([f"app/{n}/host" for n in range(50, 60)])
+
+
+async def test_prefix_delete_is_one_row_and_is_undone_after_confirmation(tmp_path: Path) -> None:
+    async with dashboard(tmp_path, *EDITING) as (page, kv):
+        await kv.put_many({f"{{app}}/{number}": "old" for number in range(30)})
+        await kv.delete_range(prefix="{app}/")
+        await kv.put("{app}/7", "newer")
+        await page.goto("#/keys")
+        await page.get_by_role("button", name="Show recent changes").click()
+        await page.get_by_role("link", name="deleted 30 keys").click()
+        await expect(page.locator("#change del").first).to_have_text("old")
+        for choice in ("Cancel", "Undo"):
+            await page.get_by_role("button", name="Undo this change").click()
+            assert await kv.get("{app}/0") is None
+            await page.get_by_role("dialog").get_by_role("button", name=choice).click()
+        await expect(page.locator(".success")).to_contain_text("Reverted 29 keys. Skipped 1 key")
+        values = [item.value async for item in kv.scan(prefix="{app}/")]
+        assert sorted(values) == [b"newer"] + [b"old"] * 29

@@ -156,7 +156,7 @@ def test_every_row_of_the_access_table_is_covered() -> None:
 
 # --- HTTP ---
 
-READING_PATHS = ("/api/keys", "/api/key", "/api/history", "/api/recipes")
+READING_PATHS = ("/api/keys", "/api/key", "/api/history", "/api/change", "/api/recipes")
 PATHS = (
     *READING_PATHS,
     "/api/lease",
@@ -196,7 +196,9 @@ def test_each_http_path_enforces_its_permission(
     wanted = codes[expected(REQUIREMENTS[path], user)]
     if path in READING_PATHS and user not in ("", "backup", "root"):
         wanted = 403  # open to any user, but these have no read permission
-    target = f"{path}?key_base64=a2V5&lease=1"
+    elif path == "/api/change" and user:
+        wanted = 400  # the history was read, but no change matches
+    target = f"{path}?key_base64=a2V5&lease=1&spans=1.2.2"
     status, text, _ = fetch(guarded, target, Authorization=f"Bearer {tokens[user]}")
     assert (status, path) == (wanted, path), text
 

@@ -1,5 +1,6 @@
 // Starts the dashboard, and opens the view that the URL names.
 
+import { openChange } from "./change.js";
 import { pollCluster } from "./cluster.js";
 import { byId } from "./dom.js";
 import { openKey } from "./key.js";
@@ -11,6 +12,7 @@ import { openRecipes } from "./recipes.js";
 
 const VIEWS = {
   keys: openKeys, key: openKey, locks: openRecipes, elections: openRecipes, queues: openRecipes, leases: openLeases,
+  change: openChange,
 };
 
 let stopView;
@@ -22,7 +24,7 @@ function navigate() {
   byId("view").replaceChildren();
   byId("cluster").hidden = view !== "cluster";
   for (const tab of document.querySelectorAll("nav a"))
-    tab.ariaCurrent = tab.hash.startsWith(`#/${view}`) ? "page" : null;
+    tab.ariaCurrent = tab.hash.startsWith(`#/${view === "change" ? "keys" : view}`) ? "page" : null;
   stopView = VIEWS[view]?.(parameters, view);
 }
 

@@ -40,5 +40,5 @@ export function difference(oldText, newText) {
     runs.at(-1).text += `${mark} ${line}\n`;
   }
   const names = { "-": "del", "+": "ins", " ": "span" };
-  return element("pre", { id: "difference", tabindex: "0" }, ...runs.map(({ mark, text }) => element(names[mark], {}, text)));
+  return element("pre", { class: "difference", tabindex: "0" }, ...runs.map(({ mark, text }) => element(names[mark], {}, text)));
 }

@@ -36,3 +36,9 @@ export const definitions = (facts) => Object.entries(facts).flatMap(([name, valu
   [element("dt", {}, name), element("dd", {}, ...[value].flat())]);
 
 export const note = (...children) => element("span", { class: "pale" }, ...children);
+
+export function button(label, onClick) {
+  const made = element("button", { type: "button" }, label);
+  made.addEventListener("click", onClick);
+  return made;
+}

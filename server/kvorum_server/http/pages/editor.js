@@ -2,14 +2,8 @@
 
 import { request } from "./api.js";
 import { escape, fromText, toArray, toBase64Url, toPlainText, unescape } from "./bytes.js";
-import { element, note } from "./dom.js";
+import { button, element, note } from "./dom.js";
 import { href } from "./links.js";
-
-function button(label, onClick) {
-  const made = element("button", { type: "button" }, label);
-  made.addEventListener("click", onClick);
-  return made;
-}
 
 /** Create the form for a key. Every write requires that the key is still at `revision`; 0 means absent. */
 function form({ key, value, revision }, close) {

@@ -3,12 +3,14 @@
 import { request } from "./api.js";
 import { escape, fromText, nameElement, preview } from "./bytes.js";
 import { element, note, table, update } from "./dom.js";
-import { integer } from "./format.js";
+import { counted, integer } from "./format.js";
 import { link } from "./links.js";
 
 const TIME = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "long" });
 
-function author({ time, user, expired }) {
+export const timeOf = ({ time }) => (time === null ? note("unknown") : TIME.format(new Date(time)));
+
+export function author({ time, user, expired }) {
   if (time === null) return note("unknown");
   if (expired) return note("expired");
   return user ? nameElement(fromText(user)) : note("anonymous");
@@ -16,19 +18,19 @@ function author({ time, user, expired }) {
 
 function row(change, delimiter, showsKey) {
   const key = atob(change.key_base64);
-  const isPut = change.kind === "put";
-  // A delete links to the value that it removed.
-  const version = { key: escape(key), delimiter, revision: change.revision - (isPut ? 0 : 1) };
+  const { revision, kind, count, spans, signature } = change;
+  const target = count ? ["change", { prefix: escape(key), delimiter, spans, signature }] : ["key", { key: escape(key), delimiter, revision }];
+  const value = kind === "put" ? element("div", { class: "clamp" }, ...preview(change)) : note("deleted");
   return [
-    link("key", version, integer(change.revision)),
-    change.time === null ? note("unknown") : TIME.format(new Date(change.time)),
+    link(...target, integer(revision)),
+    timeOf(change),
     author(change),
-    ...(showsKey ? [element("div", { class: "clamp" }, nameElement(key))] : []),
-    isPut ? element("div", { class: "clamp" }, ...preview(change)) : note("deleted"),
+    ...(showsKey ? [element("div", { class: "clamp" }, nameElement(key), count ? note("*") : "")] : []),
+    count ? link(...target, `${kind === "delete" ? "deleted" : "changed"} ${counted(count, "key")}`) : value,
   ];
 }
 
-/** Create the history section. It loads on request, because a node must search all retained changes. */
+/** Create the history section. It loads on request, because a node may have to search all retained changes. */
 export function historySection(query, delimiter) {
   const isPrefix = "prefix_base64" in query;
   const button = element("button", {}, isPrefix ? "Show recent changes" : "Show history");
@@ -36,10 +38,11 @@ export function historySection(query, delimiter) {
   button.addEventListener("click", async () => {
     update(changes, "Loading …");
     try {
-      const { events, more } = await request("api/history", query);
+      const { events, more, cut } = await request("api/history", { ...query, fold: "" });
       const columns = [">revision", "time", "author", ...(isPrefix ? ["key"] : []), "value"];
       const rows = events.map((one) => row(one, delimiter, isPrefix));
-      update(changes, rows.length ? table(columns, rows, "history") : "No retained versions.",
+      update(changes, rows.length ? table(columns, rows, "history") : "No changes found.",
+        ...(cut ? [element("p", { class: "failure" }, "The search timed out, so the last bulk change may be incomplete.")] : []),
         element("p", {}, note(more ? "kvorum history lists the older versions." : "Compaction discards old versions.")));
     } catch (error) {
       update(changes, element("p", { class: "failure" }, `Cannot load the history: ${error.message}.`));

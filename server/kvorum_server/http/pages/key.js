@@ -39,7 +39,7 @@ export function openKey(parameters) {
       ];
       if (item === null) {
         edit.offer(null);
-        return [...notes, "This key does not exist."];
+        return [...notes, revision ? "The key did not exist at this revision." : "This key does not exist."];
       }
       if (shown.revision !== item.revision) {
         const value = atob(item.value_base64);

@@ -13,7 +13,7 @@ export const link = (view, parameters, ...children) =>
 /** Return the view and the parameters in the URL. */
 export function currentView() {
   const fragment = location.hash.slice(1);
-  const [, view, query] = fragment.match(/^\/(cluster|keys?|locks|elections|queues|leases)(?:\?(.*))?$/) ?? [];
+  const [, view, query] = fragment.match(/^\/(cluster|change|keys?|locks|elections|queues|leases)(?:\?(.*))?$/) ?? [];
   if (view) return [view, Object.fromEntries(new URLSearchParams(query))];
   // Bookmarks from release 0.2 consist of a key prefix.
   return fragment ? ["keys", Object.fromEntries(new URLSearchParams(`prefix=${fragment}`))] : ["cluster", {}];

@@ -1,10 +1,11 @@
-// Compares an old version of a key with another one, and restores it.
+// Shows what a write changed in one key, and undoes it.
 
 import { request } from "./api.js";
 import { escape, formatted, toArray, toBase64Url } from "./bytes.js";
+import { confirmed, failure, success } from "./confirm.js";
 import { difference } from "./diff.js";
-import { element, note, update } from "./dom.js";
-import { href } from "./links.js";
+import { button, element, note, update } from "./dom.js";
+import { link } from "./links.js";
 
 /** Return the texts to compare. Values are shown escaped if their formatted texts hide the difference. */
 function texts(items) {
@@ -13,46 +14,62 @@ function texts(items) {
   return shown[0] === shown[1] ? values.map(escape) : shown;
 }
 
-/** Create the section for `key` at `revision`. It compares with the current value unless a revision is entered. */
+const isSame = (one, other) => one?.value_base64 === other?.value_base64 && one?.lease === other?.lease;
+
+/** Return the elements that show the change from the item `before` to `after`. Null means absent. */
+function changes(before, after) {
+  const shown = [];
+  if (!before !== !after) shown.push(element("p", {}, after ? "Creates the key." : "Deletes the key."));
+  else if (before?.lease !== after?.lease) shown.push(element("p", {}, after.lease ? "Sets a TTL or lease." : "Removes the TTL or lease."));
+  const isEqual = before?.value_base64 === after?.value_base64;
+  return [...shown, isEqual ? element("p", {}, "The value stays the same.") : difference(...texts([before, after]))];
+}
+
+/** Create the section for the write that produced the state of `key` at `revision`. */
 export function versionSection(key, revision, delimiter) {
   const query = { key_base64: toBase64Url(key) };
-  const other = element("input", { type: "number", min: "1", placeholder: "current" });
-  const form = element("form", { class: "search" }, element("label", {}, "with revision", other), element("button", {}, "Compare"));
-  const restore = element("button", { hidden: "" }, "Restore this version");
+  const read = (at) => request("api/key", { ...query, revision: at });
+  const other = element("input", { type: "number", min: "1", placeholder: "previous" });
+  const form = element("form", { class: "search" }, element("label", {}, "Compare with revision", other), element("button", {}, "Compare"));
+  const title = element("h2");
   const result = element("div");
-  const problem = element("p", { class: "failure", role: "alert" });
+  const actions = element("p", { class: "buttons" });
+  const outcome = element("div", { role: "status" });
+  const offer = (label, target, shown) => (target?.lease
+    ? note(`${label}: a version with a TTL or lease cannot be restored.`) : button(label, () => restore(target, shown)));
 
   async function compare() {
-    restore.hidden = true;
-    problem.textContent = "";
+    const against = other.value;
+    title.textContent = against ? `Changes from revision ${against} to ${revision}` : "What this write changed";
+    actions.replaceChildren();
     try {
-      const against = other.value || 0;
-      const [old, later] = await Promise.all([revision, against].map((one) => request("api/key", { ...query, revision: one })));
-      const isSame = old.item?.value_base64 === later.item?.value_base64;
-      update(result, isSame ? element("p", {}, "The values are equal.") : difference(...texts([old.item, later.item])));
-      if (isSame || against || !old.editable || old.item === null) return;
-      if (old.item.lease || later.item?.lease)
-        return result.append(element("p", {}, note("A key that has or had a TTL or lease cannot be restored.")));
-      restore.hidden = false;
-      restore.onclick = () => confirm(`Restore the key ${escape(key)}?`) && write(old.item, later.item?.revision ?? 0);
+      const [{ item, editable }, { item: current }] = await Promise.all([read(revision), read(0)]);
+      if (editable && item && !isSame(item, current)) actions.append(offer("Restore this version", item, item));
+      const previous = Math.max(1, (item?.revision ?? revision) - 1);
+      const before = !against && item?.version === 1 ? null : (await read(against || previous)).item;
+      update(result, ...changes(before, item));
+      if (editable && !against && !isSame(before, item) && !isSame(before, current))
+        actions.prepend(offer("Undo this write", before, item));
     } catch (error) {
-      result.replaceChildren();
-      problem.textContent = `Cannot compare the versions: ${error.message}.`;
+      update(result, failure(`Cannot compare the versions: ${error.message}.`));
     }
   }
 
-  /** Write the value of `item` if the key is still at the revision `expected`, which was compared. */
-  async function write(item, expected) {
+  /** Write the item `target` if the user confirms it and the key has not changed meanwhile. */
+  async function restore(target, shown) {
     try {
-      await request("api/key", { ...query, revision: expected }, { method: "PUT", body: toArray(atob(item.value_base64)) });
-      location.hash = href("key", { key: escape(key), delimiter });
+      const { item: current } = await read(0);
+      const verb = target ? "Restore" : "Delete";
+      const isLater = current?.revision !== shown?.revision;
+      const warning = isLater ? [failure("The key was written again later. This also replaces that change.")] : [];
+      if (!await confirmed(`${verb} ${escape(key)}?`, verb, ...warning, ...changes(current, target))) return;
+      const written = await request("api/key", { ...query, revision: current?.revision ?? 0, permanent: "" },
+        target ? { method: "PUT", body: toArray(atob(target.value_base64)) } : { method: "DELETE" });
+      update(outcome, success(`${verb}d the key at revision ${written.revision}. `, link("key", { key: escape(key), delimiter }, "Show the key")));
+      await compare();
     } catch (error) {
-      if (error.status === 409) {
-        await compare();
-        problem.textContent = "Nothing was written, because the key has changed. Review the new difference.";
-      } else {
-        problem.textContent = error.status ? error.message : `The write may or may not have been applied: ${error.message}`;
-      }
+      const reason = error.status ? error.message : `The write may or may not have been applied: ${error.message}`;
+      update(outcome, failure(error.status === 409 ? "Nothing was written, because the key has changed. Try again to review it." : reason));
     }
   }
 
@@ -61,5 +78,5 @@ export function versionSection(key, revision, delimiter) {
     compare();
   });
   compare();
-  return element("section", { id: "versions" }, element("h2", {}, "Changes since this version"), form, result, restore, problem);
+  return element("section", { id: "versions" }, title, result, actions, outcome, form);
 }

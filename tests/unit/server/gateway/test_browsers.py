@@ -27,6 +27,7 @@ async def test_writes_are_rejected_by_default(tmp_path: Path) -> None:
             response = await http.request(method, f"{KEY}&revision={revision}")
             assert response.status == 403
             assert "--dashboard-editing on" in await response.text()
+        assert (await http.delete("/api/change")).status == 403
         (row,) = (await (await http.get("/api/keys?prefix=k")).json())["items"]
         assert (row["key"], row["value"], row["bytes"]) == ("key", "x" * PREVIEW_BYTES, 10_000)
 

@@ -1,0 +1,59 @@
+// The view of a bulk change, such as a prefix delete.
+
+import { request } from "./api.js";
+import { escape, nameElement, preview, toBase64Url, unescape } from "./bytes.js";
+import { confirmed, failure, success } from "./confirm.js";
+import { button, byId, definitions, element, note, table, update } from "./dom.js";
+import { counted } from "./format.js";
+import { author, timeOf } from "./history.js";
+import { breadcrumbs } from "./keys.js";
+import { link } from "./links.js";
+
+const TIMEOUT_MS = 600_000;
+
+function row({ key_base64: encoded, values }, delimiter) {
+  const key = atob(encoded);
+  return [
+    element("div", { class: "clamp" }, link("key", { key: escape(key), delimiter }, nameElement(key))),
+    ...values.map((value, index) => (value ? element(index ? "ins" : "del", { class: "clamp" }, ...preview(value)) : note("absent"))),
+  ];
+}
+
+export function openChange({ prefix = "", delimiter, spans, signature }) {
+  const query = { prefix_base64: toBase64Url(unescape(prefix)), spans, signature };
+  const send = (method) => request("api/change", query, { method, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const section = element("section", { id: "change" }, "Loading …");
+  const actions = element("p", { class: "buttons" });
+  const outcome = element("div", { role: "status" });
+
+  async function undo({ count, deleted }) {
+    const effect = count === deleted ? "The deleted keys are restored." : "Changed and deleted keys get their earlier values. Created keys are deleted.";
+    if (!await confirmed(`Undo the change of ${counted(count, "key")}?`, "Undo",
+      element("p", {}, `${effect} Keys that were written again or had a TTL are skipped.`))) return;
+    actions.hidden = true;
+    update(outcome, element("p", {}, "Undoing …"));
+    try {
+      const { reverted, conflicts, leased } = await send("DELETE");
+      update(outcome, success(`Reverted ${counted(reverted, "key")}. `,
+        conflicts ? `Skipped ${counted(conflicts, "key")} with a later write. ` : "",
+        leased ? `Skipped ${counted(leased, "key")} that had a TTL. ` : "",
+        link("keys", { prefix, delimiter }, "Show the keys")));
+    } catch (error) {
+      actions.hidden = false;
+      update(outcome, failure(`The undo stopped: ${error.message}. Some keys may have been reverted; it is safe to retry.`));
+    }
+  }
+
+  function show(change) {
+    const { first, sample, count, deleted, editable } = change;
+    actions.append(editable ? button("Undo this change", () => undo(change)) : note("This dashboard is read-only. Undo the change with kvorum revert."));
+    section.replaceChildren(
+      element("h2", {}, `${count === deleted ? "Deleted" : "Changed"} ${counted(count, "key")}`),
+      element("dl", { class: "facts" }, ...definitions({ time: timeOf(first), author: author(first) })),
+      actions, outcome, table(["key", "before", "after"], sample.map((one) => row(one, delimiter)), "sample"),
+      ...(count > sample.length ? [element("p", {}, note(`And ${counted(count - sample.length, "more key")}.`))] : []));
+  }
+
+  byId("view").append(breadcrumbs(unescape(prefix), delimiter), section);
+  send("GET").then(show, (error) => update(section, failure(`Cannot load this change: ${error.message}.`)));
+}
