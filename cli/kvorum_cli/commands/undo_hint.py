@@ -45,9 +45,6 @@ class UndoHint:
 
 
 def common_prefix(first: bytes, second: bytes) -> bytes:
-    r"""Return the longest common prefix that a shell can pass as an argument.
-
-    >>> common_prefix(b"a/1", b"a/2"), common_prefix(b"a\0b", b"a\0c")
-    (b'a/', b'a')
-    """
-    return os.path.commonprefix([first, second]).partition(b"\0")[0]  # noqa: RUF071 - keys
+    """Return the longest common prefix that a shell can pass as an argument."""
+    common = os.path.commonprefix([first, second]) or b""  # noqa: RUF071 - keys, not paths
+    return common.partition(b"\0")[0]
