@@ -156,6 +156,7 @@ MUTANTS = (
     Mutant(state.acknowledge_before_sync, "ZOOKEEPER-4646", profiles.power_losses),
     Mutant(state.sync_nothing, "PySyncObj#98", profiles.power_losses),
     Mutant(state.forget_the_term_with_its_segment, "PySyncObj#201", profiles.frequent_checkpoints),
+    Mutant(state.forget_history_size_at_restart, "design: undo", profiles.quick_restarts),
     Mutant(state.compact_before_flush, "Raft paper, section 7", profiles.frequent_checkpoints),
     Mutant(
         state.pin_old_segments,

@@ -13,6 +13,7 @@ from kvorum_server.consensus.ready import Ready
 from kvorum_server.events import Effects
 from kvorum_server.kv.sessions.request_ids import RequestIds
 from kvorum_server.kv.sessions.session import STALE, Session, SessionTable
+from kvorum_server.kv.versions.timeline import Timeline
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node import limits
@@ -65,6 +66,18 @@ def forget_the_term_with_its_segment(patch: pytest.MonkeyPatch) -> None:
         return original(replace(self, hard_state=HardState()))
 
     patch.setattr(ReplicaState, "encode", encode)
+
+
+def forget_history_size_at_restart(patch: pytest.MonkeyPatch) -> None:
+    """The running total of the history's size starts at 0 after a restart."""
+    load = Timeline._load
+
+    def load_without_total(self: Timeline, revision: int) -> None:
+        total = self._total_bytes
+        load(self, revision)
+        self._total_bytes = total
+
+    patch.setattr(Timeline, "_load", load_without_total)
 
 
 def compact_before_flush(patch: pytest.MonkeyPatch) -> None:
