@@ -854,6 +854,10 @@ class NodeStatus:
     """Whether the partitions that the node leads reject writes that add data."""
     limits: tuple[LimitUsage, ...] = ()
     """The limits and their use; empty before release 0.5."""
+    archive_lag_seconds: float | None = None
+    """The age of the newest state that `kvorum backup follow` saved; None without an archive."""
+    archive_interval_seconds: float = 0.0
+    """The `--interval` of that command."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.

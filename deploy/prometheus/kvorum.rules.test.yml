@@ -371,3 +371,18 @@ tests:
           - {labels: '{alertname="KvorumNoBackup", severity="warning", job="kvorum"}', value: 1}
       - {expr: *now, eval_time: 35h55m, exp_samples: []}
       - {expr: *now, eval_time: 39h25m, exp_samples: []}
+
+  - name: continuous backup stops, and is later turned off
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n1"}', values: "5+60x214 stale"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n2"}', values: "5+60x59 stale"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1"}', values: "10x214 stale"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum-other", instance="n1"}', values: "5x240"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum-other", instance="n1"}', values: "10x240"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumArchiveLags", severity="warning", job="kvorum"}', value: 1}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}

@@ -271,6 +271,19 @@ groups:
 
   - name: kvorum.backups
     rules:
+      - alert: KvorumArchiveLags
+        # Uses the smallest lag, because an isolated node misses the reports.
+        expr: >-
+          min by (job) (kvorum_archive_lag_seconds)
+          > 3 * max by (job) (kvorum_archive_interval_seconds) + 60
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The continuous backup of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            A restore would lose the writes of that period. Check that 'kvorum backup follow' is
+            running, and read its log. If you no longer use it, run 'kvorum backup unfollow'.
+          manual: docs/operate/monitoring.md#archive-lag
       - alert: KvorumBackupTooOld
         # For nightly backups: one was missed, and its retries have failed too.
         expr: time() - (job:kvorum_group_backup_timestamp_seconds:min != 0) > 36 * 3600
@@ -290,9 +303,9 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has never had a complete backup"
           description: >-
-            Replication does not protect against deleted keys or the loss of all nodes. Schedule
-            'kvorum backup save FILE', or silence this alert if the data is disposable.
-          manual: docs/operate/deploy.md#nightly-backups
+            Replication does not protect against deleted keys or the loss of all nodes. Run
+            'kvorum backup follow ARCHIVE', or silence this alert if the data is disposable.
+          manual: docs/operate/deploy.md#continuous-backup
 
   - name: kvorum.replication
     rules:

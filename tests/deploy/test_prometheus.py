@@ -10,6 +10,7 @@ import io
 import json
 import re
 import subprocess
+import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ import pytest
 import yaml
 
 from kvorum import AsyncClient
+from kvorum._cluster.archive_lag import record_archive
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
@@ -355,6 +357,9 @@ async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path:
         await prometheus.wait_for("KvorumNoBackup")
         async with cluster.certified("root") as kv:
             await kv.backup(io.BytesIO())
+            await record_archive(kv._caller, 1, 10)
+            await prometheus.wait_for("KvorumArchiveLags")
+            await record_archive(kv._caller, time.time_ns() // 1000, 3600)
         await assert_all_is_measured(prometheus)
         await prometheus.wait_for()
 

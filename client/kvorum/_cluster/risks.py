@@ -6,6 +6,7 @@ This module does no I/O. See `problems.py` for problems that already affect the 
 
 from collections.abc import Iterator
 
+from kvorum._cluster.problems import archive_lag
 from kvorum._types import ClusterStatus, NodeStatus, Problem
 from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
@@ -198,6 +199,8 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
 
 def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
     """Yield a warning if any partition has never been backed up, or not recently."""
+    if archive_lag(cluster)[0] is not None:
+        return  # `problems_of` reports an outdated archive
     saved: dict[int, float] = {}
     for node in cluster.nodes:
         for one in node.groups:
@@ -216,5 +219,5 @@ def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
     text = "no node has a record of a complete backup"
     if oldest:
         text = f"the last complete backup is {(now - oldest) / DAY_SECONDS:.0f} days old"
-    remedy = "run 'kvorum backup save FILE' from a timer, and keep the file elsewhere"
+    remedy = "run 'kvorum backup follow ARCHIVE' as a service, with the archive off the nodes"
     yield Problem("warning", text, remedy)

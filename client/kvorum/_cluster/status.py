@@ -104,6 +104,7 @@ def _limit(node: str, message: wire.LimitUsage) -> LimitUsage:
 
 
 def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
+    has_archive = message.HasField("archive_lag_seconds")
     return NodeStatus(
         endpoint=endpoint,
         cluster_id=message.cluster_id,
@@ -121,14 +122,8 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         loop_lag_ms=message.loop_lag_ms,
         alarms=tuple(message.alarms),
         partitions=tuple(
-            Partition(
-                part.group,
-                part.token_first,
-                part.token_last,
-                part.leader,
-                tuple(part.replicas),
-            )
-            for part in message.table.partitions
+            Partition(one.group, one.token_first, one.token_last, one.leader, tuple(one.replicas))
+            for one in message.table.partitions
         ),
         answered=message.answered,
         dns_answered=message.dns_answered,
@@ -160,6 +155,8 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         auth_enabled=message.auth_enabled,
         administrators=message.administrators,
         limits=tuple(_limit(message.name, one) for one in message.limits),
+        archive_lag_seconds=message.archive_lag_seconds if has_archive else None,
+        archive_interval_seconds=message.archive_interval_seconds,
     )
 
 

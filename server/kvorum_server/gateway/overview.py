@@ -20,7 +20,7 @@ from kvorum import (
     fault_tolerance_of,
     problems_of,
 )
-from kvorum._cluster.problems import groups_without_quorum
+from kvorum._cluster.problems import archive_lag, groups_without_quorum
 from kvorum._cluster.undo_reach import undo_since
 
 CATALOG_GROUP = 0
@@ -77,6 +77,7 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
         "level": first.level if first else 0,
         "fault_tolerance": dataclasses.asdict(fault_tolerance_of(status)),
         "undo_since": undo_since(status.nodes),
+        "archive_lag_seconds": archive_lag(status)[0],
         "problems": [
             {"severity": one.severity, "text": one.text, "remedy": one.remedy}
             for one in problems_of(status)

@@ -82,6 +82,7 @@ class Metrics(Collector):
         yield from _node_metrics(status, self._checks())
         yield from _group_metrics(status.groups)
         yield from _partition_metrics(status)
+        yield from _archive_metrics(status)
         yield _spare_voters(status)
         yield from _limit_metrics(status)
         yield from _peer_metrics(status)
@@ -243,6 +244,20 @@ def _partition_metrics(status: StatusResponse) -> Iterator[Metric]:
         if group.group != CATALOG_GROUP:
             backups.add_metric((str(group.group),), group.backup_at)
     yield backups
+
+
+def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:
+    lag = GaugeMetricFamily(
+        "kvorum_archive_lag_seconds", "Age of the newest state in the continuous backup."
+    )
+    interval = GaugeMetricFamily(
+        "kvorum_archive_interval_seconds", "Expected time between updates of the continuous backup."
+    )
+    if status.HasField("archive_lag_seconds"):
+        lag.add_metric((), status.archive_lag_seconds)
+        interval.add_metric((), status.archive_interval_seconds)
+    yield lag
+    yield interval
 
 
 def _limit_metrics(status: StatusResponse) -> Iterator[Metric]:

@@ -30,6 +30,7 @@ from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
+from kvorum_server.types import CATALOG_GROUP
 
 if TYPE_CHECKING:
     from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -93,7 +94,19 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
     _add_storage_quota(status, node)
     _add_security(status, node)
     _add_limits(status, node)
+    add_archive_lag(status, manager)
     return status
+
+
+def add_archive_lag(status: StatusResponse, manager: "ReplicaManager") -> None:
+    """Add the lag of continuous backup at ``status.wall_time``, if there is an archive."""
+    catalog = manager.directory.catalog
+    if catalog is None or (report := catalog.archive) is None:
+        return
+    # A wrong clock can put `time_us` in the future, but it does not affect the log time.
+    report_age = (manager.replicas[CATALOG_GROUP].log_time - report.log_time) / 1000
+    status.archive_lag_seconds = max(0.0, report_age, status.wall_time - report.time_us / 1e6)
+    status.archive_interval_seconds = report.interval_seconds
 
 
 def _add_limits(status: StatusResponse, node: "Node") -> None:

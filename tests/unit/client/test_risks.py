@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kvorum import Activity, ClusterStatus, NodeStatus
+from kvorum import Activity, ClusterStatus, NodeStatus, problems_of
 from kvorum._cluster.risks import BACKUP_DAYS_MAX, DAY_SECONDS, risks_of
 from tests.unit.client.test_problems import group, node
 
@@ -137,3 +137,24 @@ def test_different_etcd_tags_are_reported_unless_the_release_has_none() -> None:
     assert messages_of(healthy(1, etcd_tag="a"), healthy(2, etcd_tag="a"), healthy(3)) == []
     (found,) = messages_of(healthy(1, etcd_tag="a"), healthy(2, etcd_tag=""))
     assert "n1 has 'a', n2 has ''" in found
+
+
+def test_archive_replaces_the_warning_about_backup_age() -> None:
+    groups = (group(0, "leader"), group(1, "leader"))
+    (risk,) = risks_of(ClusterStatus((healthy(1, groups=groups),), ()), NOW)
+    assert "backup follow" in risk.remedy
+    assert messages_of(healthy(1, groups=groups, archive_lag_seconds=0.0)) == []
+
+
+def test_archive_lag_in_newest_catalog_is_a_problem_well_beyond_the_interval() -> None:
+    def is_reported(lag: float | None, interval: float) -> bool:
+        groups = (replace(group(0, "follower"), applied=0),)
+        stale = healthy(1, groups=groups, archive_lag_seconds=1e6)
+        newest = healthy(2, archive_lag_seconds=lag, archive_interval_seconds=interval)
+        found = problems_of(ClusterStatus((stale, newest), ()))
+        return any("backup unfollow" in problem.remedy for problem in found)
+
+    assert is_reported(91, 10)
+    assert not is_reported(90, 10)
+    assert not is_reported(4000, 3600)
+    assert not is_reported(None, 0)

@@ -43,6 +43,8 @@ function show(cluster) {
   byId("cluster").className = "";
   showProblems(cluster.problems);
   byId("tolerance").textContent = `Fault tolerance: ${cluster.fault_tolerance.text}.${undoReach(cluster)}`;
+  const lag = cluster.archive_lag_seconds ?? null;
+  byId("archive").textContent = lag === null ? "" : `Continuous backup: ${duration(lag)} behind.`;
   showNodes(cluster.nodes);
   showPartitions(cluster.partitions, cluster.nodes.map((node) => node.name));
   update(byId("transactions"), transactionTable(cluster));
@@ -59,6 +61,7 @@ function fail(error) {
   byId("age").textContent = `last updated ${duration((Date.now() - updatedAt) / 1000)} ago`;
   byId("cluster").className = "stale";
   byId("tolerance").textContent = "Fault tolerance: unknown.";
+  byId("archive").textContent = "";
   showNodes(latest.nodes.map((node) => ({ ...node, state: "unknown", answers: false })));
   const others = latest.nodes.filter((node) => node.answers && node.address !== location.host)
     .flatMap(({ address }) => [" ", element("a", { href: `${location.protocol}//${address}/` }, address)]);
