@@ -186,7 +186,7 @@ class Bulk:
     def add(self, group: int, write: list[HistoryEvent]) -> None:
         keys, revision = [change.item.key for change in write], write[0].item.mod_revision
         self.keys.update(keys)
-        self.prefix = commonprefix([self.prefix, *keys])  # noqa: RUF071 - keys are not paths
+        self.prefix = commonprefix([self.prefix, *keys]) or b""  # noqa: RUF071 - not paths
         self.first = write[-1]
         self.spans[group] = revision, self.spans.get(group, (0, revision))[1]
         if self.kind != _kind_of(write):
