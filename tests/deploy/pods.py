@@ -8,7 +8,7 @@ import asyncio
 import re
 import ssl
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -147,8 +147,8 @@ async def bootstrap_and_grow(pods: Pods) -> list[str]:
         return sorted(member.name for member in await kv.members())
 
 
-def main(directory: Path) -> None:
-    """Set up loopback and DNS, run the scenario and print the members."""
+def main(directory: Path, scenario: Callable[[Pods], Coroutine[None, None, list[str]]]) -> None:
+    """Set up loopback and DNS, run `scenario` and print its result."""
     run("ip", "link", "set", "lo", "up")
     resolver = directory / "resolv.conf"
     resolver.write_text(RESOLVER)
@@ -157,11 +157,11 @@ def main(directory: Path) -> None:
         dns.rows[f"kvorum-any.{DOMAIN}", "A"] = ["127.0.0.1"]
         pods = Pods(directory, dns)
         try:
-            print(*asyncio.run(bootstrap_and_grow(pods)))
+            print(*asyncio.run(scenario(pods)))
         finally:
             for node in pods.nodes:
                 node.end()
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]), bootstrap_and_grow)

@@ -3,6 +3,7 @@
 The nodes run as the unit's user, without capabilities, and with the unit's directories and limits.
 """
 
+import asyncio
 import dataclasses
 import os
 import re
@@ -14,6 +15,7 @@ import sysconfig
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from string import Template
 
 import pytest
 
@@ -25,7 +27,7 @@ from kvorum_server.transport.open_files import STREAMS_DEFAULT_MAX
 from tests.chaos.permission import need_mounts
 from tests.deploy.tools import DEPLOY, need, need_root, run
 from tests.kit.certificates import Authority
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually, running_cluster
 from tests.unit.project.test_docs import ROOT
 
 SYSTEMD = DEPLOY / "systemd"
@@ -62,11 +64,11 @@ def test_units_pass_systemd_analyze_verify(tmp_path: Path) -> None:
             text = re.sub(rf"{INSTALLED}/bin/{name}\b(?!-)", str(program), text)
         (tmp_path / unit.name).write_text(text)
     units = sorted(path for path in tmp_path.iterdir() if path.suffix in {".service", ".timer"})
-    assert len(units) == 3
+    assert len(units) == 4
     assert run("systemd-analyze", "verify", *units) == ""
 
 
-@pytest.mark.parametrize("unit", ["kvorum.service", "kvorum-backup.service"])
+@pytest.mark.parametrize("unit", sorted(path.name for path in SYSTEMD.glob("*.service")))
 def test_units_have_a_low_exposure_score(unit: str) -> None:
     need("systemd-analyze")
     text = run("systemd-analyze", "security", "--offline=true", SYSTEMD / unit)
@@ -94,6 +96,27 @@ def test_backup_unit_retries_for_hours_and_never_blocks_the_next_night() -> None
     retry_hours = int(unit["StartLimitBurst"]) * int(unit["RestartSec"].removesuffix("min")) / 60
     limit_hours = int(unit["StartLimitIntervalSec"].removesuffix("h"))
     assert 2 <= retry_hours < limit_hours < 23
+
+
+async def test_archive_unit_command_backs_up_and_stops_cleanly(tmp_path: Path) -> None:
+    unit = settings("kvorum-archive.service")
+    variables = dict(one.split("=") for one in unit["Environment"].split())
+    line = Template(unit["ExecStart"]).substitute(variables, ARCHIVE=tmp_path / "archive")
+    command = line.replace(INSTALLED, sys.prefix).split()
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        variables["KVORUM_ENDPOINTS"] = cluster.endpoints
+        follower = await asyncio.create_subprocess_exec(*command, env=os.environ | variables)
+
+        async def is_archived() -> bool:
+            assert follower.returncode is None
+            return (await kv.status(cluster.endpoints)).archive_lag_seconds is not None
+
+        try:
+            await eventually(is_archived, "the archive is reported")
+        finally:
+            follower.terminate()
+            code = await follower.wait()
+        assert code == 0
 
 
 def test_example_configuration_is_valid(tmp_path: Path) -> None:

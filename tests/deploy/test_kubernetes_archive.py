@@ -1,0 +1,100 @@
+"""The Deployment for continuous backup, and the Jobs that restore its archive."""
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import kubernetes_validate  # type: ignore[import-untyped]
+import pytest
+import yaml
+
+from tests.chaos.permission import need_namespaces
+from tests.deploy.test_kubernetes import KUBERNETES, NEWEST, OLDEST, PODS, render, write_secret
+from tests.deploy.tools import DEPLOY, run
+
+ARCHIVE = DEPLOY / "kubernetes-archive"
+
+
+@pytest.fixture(scope="module")
+def resources() -> dict[tuple[str, str], Any]:
+    return render(KUBERNETES) | render(ARCHIVE)
+
+
+def restore_jobs(*options: str) -> list[Any]:
+    return list(yaml.safe_load_all(run(ARCHIVE / "restore.sh", "3", "kvorum:test", *options)))
+
+
+def pod_of(workload: Any) -> Any:
+    return workload["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize("version", [OLDEST, NEWEST])
+def test_manifests_match_the_kubernetes_schema(version: str) -> None:
+    for resource in (*render(ARCHIVE).values(), restore_jobs()[0]):
+        assert kubernetes_validate.validate(resource, version, strict=True)
+
+
+def test_deployment_has_the_image_and_restrictions_of_a_node_but_its_own_label(
+    resources: dict[tuple[str, str], Any],
+) -> None:
+    deployment = resources["Deployment", "kvorum-archive"]
+    labels = deployment["spec"]["template"]["metadata"]["labels"]
+    policy = resources["NetworkPolicy", "kvorum-archive"]["spec"]
+    assert policy["podSelector"] == deployment["spec"]["selector"] == {"matchLabels": labels}
+    assert not resources["Service", "kvorum"]["spec"]["selector"].items() <= labels.items()
+    (follower,) = pod_of(deployment)["containers"]
+    (node,) = pod_of(resources["StatefulSet", "kvorum"])["containers"]
+    assert follower["image"] == node["image"]
+    assert follower["securityContext"] == node["securityContext"]
+
+
+def test_restore_script_passes_options_unchanged() -> None:
+    options = ["--to", "2027-01-05 14:30:00", "--token", "ann's, #2"]
+    assert pod_of(restore_jobs(*options)[2])["containers"][0]["args"][-4:] == options
+
+
+@pytest.mark.parametrize("arguments", ["", "3", "0 image", "x image", "3 --to 12:00"])
+def test_restore_script_with_invalid_arguments_prints_no_job(arguments: str) -> None:
+    command = [str(ARCHIVE / "restore.sh"), *arguments.split()]
+    done = subprocess.run(command, capture_output=True, check=False)
+    assert (bool(done.returncode), bool(done.stderr), done.stdout) == (True, True, b"")
+
+
+def write_container(workload: Any, file: Path, **volumes: Path) -> None:
+    """Write the container of `workload`, with local paths for `volumes`."""
+    (container,) = pod_of(workload)["containers"]
+    text = yaml.safe_dump(container)
+    for mount in container["volumeMounts"]:
+        if local := volumes.get(mount["name"]):
+            local.mkdir(exist_ok=True)
+            text = re.sub(rf"(?<=[ =]){mount['mountPath']}\b", str(local), text)
+    file.write_text(text)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_jobs_restore_the_archive_of_the_deployment(
+    resources: dict[tuple[str, str], Any], tmp_path: Path
+) -> None:
+    need_namespaces()
+    write_secret(tmp_path)
+    run(sys.executable, "-m", "kvorum", "cert", "client", "backup", cwd=tmp_path)
+    tls, staging = tmp_path / "archive-tls", tmp_path / "staging"
+    deployment, nodes = (
+        resources["Deployment", "kvorum-archive"],
+        resources["StatefulSet", "kvorum"],
+    )
+    write_container(deployment, tmp_path / "follow.yaml", tls=tls, staging=staging)
+    manual = (DEPLOY.parent / "docs/operate/kubernetes.md").read_text()
+    for key, source in re.findall(r"--from-file (\S+)=(\S+)", manual):
+        shutil.copy(tmp_path / source, tls / key)
+    for name, job in zip(PODS[:3], restore_jobs(), strict=True):
+        write_container(nodes, tmp_path / f"{name}.yaml", tls=tmp_path / "tls")
+        data = tmp_path / pod_of(job)["volumes"][0]["persistentVolumeClaim"]["claimName"]
+        write_container(job, tmp_path / f"restore-{name}.yaml", data=data, staging=staging)
+    unshare = ["unshare", "--net", "--mount", "--propagation", "private", sys.executable]
+    output = run(*unshare, "-m", "tests.deploy.archive_pods", tmp_path, cwd=DEPLOY.parent)
+    assert output.splitlines()[-1] == "saved", output
