@@ -103,6 +103,7 @@ async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
         await page.get_by_role("link", name="Cluster").click()
 
         await expect(page.locator("#tolerance")).to_contain_text("survives 1 more node failure.")
+        await expect(page.locator("#tolerance")).to_contain_text("Undo reaches back to 20")
         third.kill()
         await expect(page.locator("#tolerance")).to_contain_text("survives 0 more")
         problems = page.locator("#problems")

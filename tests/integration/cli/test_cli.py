@@ -341,3 +341,9 @@ def read_until(output: Iterator[str], text: str) -> str:
             return line
         assert time.monotonic() < deadline, f"still no {text!r}"
     raise AssertionError(f"the output ended without {text!r}")
+
+
+def test_status_shows_how_far_back_undo_reaches(kvorum: Shell) -> None:
+    kvorum("put", "undoable", "1")
+    assert kvorum.json("status")["undo_since"].endswith("+00:00")
+    assert "\nundo reaches back to 20" in kvorum("status")

@@ -23,7 +23,7 @@ STEPS: Final = 64
 
 
 class StoredEntry(NamedTuple):
-    """What the first event row of a log entry records."""
+    """The fields of a log entry's first event row."""
 
     stamp: int = 0
     time_us: int = 0
