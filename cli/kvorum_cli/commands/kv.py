@@ -247,8 +247,9 @@ async def _delete_range(
     client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None, hint: UndoHint
 ) -> DeleteRangeResult:
     await hint.prepare(client)
-    done = await _delete_atomically(client, keys, holding)
+    done = await _delete_atomically(client, keys, holding, hint)
     if done is None:
+        hint.is_inexact = True
         return await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
     if done.revision and isinstance(hint.point, int):
         hint.point = done.revision - 1  # includes the writes since `prepare`
@@ -256,7 +257,7 @@ async def _delete_range(
 
 
 async def _delete_atomically(
-    client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None
+    client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None, hint: UndoHint
 ) -> DeleteRangeResult | None:
     """Delete all of `keys`, or delete nothing and return None if that requires batches."""
     if holding is not None:
@@ -279,6 +280,7 @@ async def _delete_atomically(
             async with client.transaction() as t:
                 for name in names:
                     t.delete(name)
+            await hint.advance_to_delete(client)
             return DeleteRangeResult(0, len(names))
     return None
 

@@ -209,6 +209,8 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
         write(f"skipping {key_count(plan.skipped)} with a lease")
     if set(plan.authors.values()) - {"(anonymous)"}:
         ranked = Counter(plan.authors.values()).most_common()
+        if len(plan.authors) < plan.writes:
+            ranked.append(("(unknown)", plan.writes - len(plan.authors)))
         names = (f"{escape(name.encode())} ({key_count(count)})" for name, count in ranked)
         write(f"last changed by {', '.join(names)}")
     if not plan.writes:

@@ -5,9 +5,10 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from kvorum import AsyncClient, InvalidRequest, PermissionDenied
+from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import as_typed, write_note
+from kvorum_proto.times import MICROSECOND
 
 CONNECTION = ("endpoints", "transport", *TLS_VARIABLES, "user", "password_file", "namespace")
 
@@ -20,6 +21,8 @@ class UndoHint:
     options: tuple[str, ...] = ()
     is_wider: bool = False
     """Whether the revert also selects keys that the change did not."""
+    is_inexact: bool = False
+    """Whether the change may also have deleted values that were written after `point`."""
     point: int | datetime | None = None
 
     async def prepare(self, client: AsyncClient) -> None:
@@ -27,6 +30,25 @@ class UndoHint:
         # The change may work without read permission, feature level 6 or correct clocks.
         with suppress(InvalidRequest, PermissionDenied):
             self.point = await client.restore_point(prefix=self.prefix)
+
+    async def advance_to_delete(self, client: AsyncClient) -> None:
+        """Move a time to just before the first delete, to include the writes since `prepare`."""
+        self.is_inexact = True
+        if not isinstance(self.point, datetime):
+            return
+        with suppress(KvorumError):  # the delete has succeeded
+            events = await client.history(
+                prefix=self.prefix, since=self.point + MICROSECOND, limit=0
+            )
+            deleted, put_times = set(), []
+            for event in events:
+                if event.time and event.kind == "delete":
+                    deleted.add(event.key)
+                    self.point = event.time - MICROSECOND
+                elif event.time and event.key in deleted:
+                    put_times.append(event.time)
+            # A time cannot separate the writes of one log entry.
+            self.is_inexact = max(put_times, default=self.point) > self.point
 
     def show(self) -> None:
         """Print the command on standard error, if the earlier state is known."""
@@ -41,6 +63,7 @@ class UndoHint:
             if (value := getattr(chosen, field)) is not None:
                 words += [f"--{field.replace('_', '-')}", value]
         caution = " (check its preview for other keys)" if self.is_wider else ""
+        caution += ", except for values written during the delete" if self.is_inexact else ""
         write_note(f"to undo{caution}: kvorum revert {' '.join(map(as_typed, words))}")
 
 

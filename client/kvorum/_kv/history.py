@@ -9,7 +9,7 @@ from os.path import commonprefix
 
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
-from kvorum._kv.timeline import Timeline, as_point
+from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._types import Event, Time
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.kv_pb2 import WatchEvent
@@ -88,10 +88,14 @@ class Selection:
     async def changes(self, limit: int = 0) -> AsyncIterator[Change]:
         """Yield up to `limit` changes, newest first, with the groups merged by time."""
         self.timeline.require("the history of a prefix, or with a filter,")
+        newest = await self.timeline.now()  # waits for committed transactions
         for bound in (self.since, self.until):
             if isinstance(bound, int):
                 await self.timeline.at(bound)  # rejects a range in several partitions
-        newest = await self.timeline.now()  # waits for committed transactions
+                if bound in UNIX_TIMES and max(newest.values()) < UNIX_TIMES.start:
+                    raise FutureRevision(
+                        f"revision {bound} is in the future{unix_time_hint(bound)}"
+                    )
         streams = {group: self._of_group(group, last, limit) for group, last in newest.items()}
         heads = {g: head for g, one in streams.items() if (head := await anext(one, None))}
         while heads:

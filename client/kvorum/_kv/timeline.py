@@ -18,6 +18,14 @@ from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 Revisions = dict[int, int]
 """A revision for each group."""
+UNIX_TIMES = range(10**9, 10**13)
+"""Numbers that may be a time in seconds or milliseconds."""
+
+
+def unix_time_hint(revision: int) -> str:
+    """Return the end of an error message about a `revision` that may be meant as a time."""
+    seconds = revision if revision < 10**11 else revision // 1000
+    return f"; for a Unix time, write @{seconds}" if revision in UNIX_TIMES else ""
 
 
 def as_point(value: int | Time, name: str) -> int | datetime:
@@ -92,7 +100,7 @@ class Timeline:
                     "the range spans several partitions, whose revisions differ, so it cannot be "
                     "read at one revision: give a time instead, or give its keys a common hash "
                     "tag (keys with the same text in braces, such as {a}/1 and {a}/2, share a "
-                    "partition)"
+                    f"partition){unix_time_hint(point)}"
                 )
             return dict.fromkeys(self.groups, point)
         if isinstance(point, RelativeTime):
@@ -222,6 +230,6 @@ def _too_old(moment: datetime, results: Sequence[TimeResult]) -> Compacted:
     oldest = f"is {_text(oldest_us)}" if oldest_us else "will be that of the next write"
     return Compacted(
         f"{moment.isoformat()} is before the retained history; the oldest available time {oldest} "
-        "(the server options history_age_ms and history_revisions_max limit the history)",
+        "(the server options undo_age_ms, undo_bytes_max and history_age_ms limit the history)",
         0,
     )

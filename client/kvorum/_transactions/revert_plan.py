@@ -88,8 +88,8 @@ class Revert:
         time: The time of the earlier state, or None for a revision.
         revision: The revision of the earlier state, or None for a time or a backup.
         target: The earlier state as text. A preview includes the time of a revision.
-        authors: In a preview, the last author of each of the first 100,000 keys to write, if known.
-        warnings: Messages about a doubtful target, or keys that the backup may not cover.
+        authors: In a preview, the last author of each key to write. Above 500 keys, only some.
+        warnings: Messages about a doubtful target, pattern or backup.
         conflicts: The keys that were not written because they changed after the preview.
     """
 
@@ -201,6 +201,8 @@ async def differences(
     old, new = await anext(wanted, None), await anext(current, None)
     row: Difference | None
     while old or new:
+        for item in filter(None, (old, new)):
+            selection.observe(item.key)
         if old and (not new or old.key < new.key):
             row, lease = ("restore", old.key, old.value, None), old.lease
             old = await anext(wanted, None)
@@ -271,9 +273,11 @@ async def read_backup(file: BinaryIO, selection: Selection, namespace: bytes) ->
                 rows = [
                     (item.key[len(namespace) :], *item[1:])
                     for item in block.items()
-                    if item.key.startswith(stem) and item.key[len(namespace) :] in selection
+                    if item.key.startswith(stem)
                 ]
-                if rows:
+                for row in rows:
+                    selection.observe(row[0])
+                if rows := [row for row in rows if row[0] in selection]:
                     groups[-1].append(spool.add(rows))
             await asyncio.sleep(0)
     except BackupError as error:

@@ -30,9 +30,11 @@ class Selection:
         if match is not None and not patterns:
             raise InvalidRequest("match is empty; give at least one pattern")
         self._match, self._exclude = (
-            [glob_of(one, FIRST_KEY, TO_THE_END)[2] for one in given]
+            {one: glob_of(one, FIRST_KEY, TO_THE_END)[2] for one in given}
             for given in (patterns, _patterns(exclude, "exclude"))
         )
+        self.unmatched = self._match | self._exclude
+        """The patterns that match none of the keys given to `observe`."""
         self.actions = WRITES if only is None else (only,) if isinstance(only, str) else (*only,)
         if not self.actions or not set(self.actions) <= set(WRITES):
             raise InvalidRequest(f"only is {only!r}; choose from {', '.join(WRITES)}")
@@ -52,12 +54,16 @@ class Selection:
         self.range = key_or_prefix(key, prefix)
         self.stem = b"" if everything else self.range[0]
 
+    def observe(self, key: bytes) -> None:
+        if self.unmatched:
+            self.unmatched = {one: test for one, test in self.unmatched.items() if not test(key)}
+
     def __contains__(self, key: bytes) -> bool:
         return (
             (key.startswith(self.stem) if self.range[1] else key == self.stem)
             and not key.startswith(RESERVED)
-            and (not self._match or any(matches(key) for matches in self._match))
-            and not any(matches(key) for matches in self._exclude)
+            and (not self._match or any(matches(key) for matches in self._match.values()))
+            and not any(matches(key) for matches in self._exclude.values())
         )
 
     def __str__(self) -> str:

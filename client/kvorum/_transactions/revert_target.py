@@ -7,13 +7,12 @@ from functools import partial
 
 from kvorum._core.results import GET
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
-from kvorum._kv.timeline import Timeline, as_point
+from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._types import Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
-UNIX_TIMES = range(10**9, 10**13)
-"""Numbers that may be a time in seconds or milliseconds."""
 LOOKBACK_US = 60_000_000
 """How long before a target the start of a transaction or a bulk change is searched."""
 
@@ -38,17 +37,14 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
     time_us = to_microseconds(point)
     if len(timeline.groups) > 1 and timeline.is_recorded:
         # A state includes a whole transaction from its first write in any group.
-        starts: dict[bytes, int] = {}
-        named = set()
-        async for change in changes_around(timeline, time_us):
-            if change.author.transaction and change.time_us <= time_us:
-                transaction = change.author.transaction
-                starts[transaction] = min(change.time_us, starts.get(transaction, time_us))
-                if change.time_us == time_us:
-                    named.add(transaction)
-        time_us = min((starts[one] for one in named), default=time_us)
-    # Arithmetic keeps a `RelativeTime`, whose clock is checked later.
-    return point + (from_microseconds(time_us - 1) - point)
+        search = partial(changes_between, timeline, until_us=time_us, transactions_only=True)
+        named = {one.author.transaction: one.author.started_us async for one in search(time_us - 1)}
+        if named:
+            started_us = min(time_us, *named.values()) - CLOCK_SKEW_US_MAX
+            async for change in search(max(started_us, time_us - LOOKBACK_US)):
+                if change.author.transaction in named:
+                    time_us = min(time_us, change.time_us)
+    return from_microseconds(time_us - 1)
 
 
 async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
@@ -65,8 +61,7 @@ async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
         route = caller.dispatcher.route(timeline.groups[0])
         return await caller.query(route, query, GET, timeline.timeout)
 
-    seconds = point if point < 10**11 else point // 1000
-    message = f"revision {point} is not in the history; for a Unix time, write @{seconds}"
+    message = f"revision {point} is not in the history{unix_time_hint(point)}"
     try:
         await get(point)
     except FutureRevision:
@@ -99,19 +94,21 @@ async def time_of(timeline: Timeline, revision: int) -> datetime | None:
     return from_microseconds(low) if found and not may_be_compacted else None
 
 
-async def changes_around(
-    timeline: Timeline, time_us: int, *, latest: int = 0
+async def changes_between(
+    timeline: Timeline, after_us: int, until_us: int, *, transactions_only: bool = False
 ) -> AsyncIterator[HistoryEvent]:
-    """Yield each group's `latest` newest changes, and then those near `time_us`, newest first."""
+    """Yield each group's changes in (`after_us`, `until_us`], newest first, without values."""
     for group in timeline.groups:
-        floor = (await _resolve(timeline, group, max(1, time_us - LOOKBACK_US))).revision
-        ceiling = (await _resolve(timeline, group, time_us + LOOKBACK_US)).revision
-        changes = partial(timeline.changes, group, keys_only=True)
-        if latest:
-            async for change in changes(after=ceiling, limit=latest):
-                yield change
-        if ceiling:
-            async for change in changes(after=floor, until=ceiling):
+        floor = await _resolve(timeline, group, max(1, after_us))
+        ceiling = await _resolve(timeline, group, max(1, until_us))
+        after = floor.revision or floor.earliest_revision or floor.undated_revision
+        until = ceiling.revision or ceiling.latest_revision
+        if until <= after:
+            continue
+        async for change in timeline.changes(
+            group, after=after, until=until, keys_only=True, transactions_only=transactions_only
+        ):
+            if after_us < change.time_us <= until_us:
                 yield change
 
 

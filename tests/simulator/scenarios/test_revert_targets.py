@@ -4,7 +4,10 @@ import asyncio
 
 import pytest
 
+from kvorum import DeleteRange, FutureRevision, SeveralPartitions
 from kvorum._transactions import revert_review, revert_target
+from kvorum_cli.commands.kv import _delete_range
+from kvorum_cli.commands.undo_hint import UndoHint
 from tests.simulator.scenarios.process_cluster import run_client
 
 
@@ -55,3 +58,63 @@ def test_target_that_is_the_mistake_is_reported_but_a_repeated_revert_is_not():
         assert not (await kv.revert("k", to=good, dry_run=True)).warnings
 
     run_client(program, partitions=1)
+
+
+def test_preview_finds_last_author_behind_many_later_changes(monkeypatch):
+    monkeypatch.setattr(revert_review, "REVIEWED_KEYS_MAX", 5)
+    monkeypatch.setattr(revert_review, "OTHER_CHANGES_MAX", 5)
+
+    async def program(kv):
+        good = (await kv.put("a/key", "")).revision
+        await kv.put("a/key", "", ttl=70)
+        await asyncio.sleep(80)
+        await kv.put_many({f"a/{number}": "" for number in range(20)})
+        plan = await kv.revert(prefix="a/", only="restore", to=good, dry_run=True)
+        assert plan.authors == {b"a/key": "(expired)"}
+
+    run_client(program, partitions=1)
+
+
+def test_preview_warns_about_pattern_that_matches_no_key():
+    async def program(kv):
+        await kv.put_many({"a/count": "1", "a/same": ""})
+        good = await kv.restore_point(prefix="a/")
+        await kv.put("a/count", "2")
+        patterns = {"match": ["a/*", "a/tpyo*"], "exclude": ["count", "a/same"]}
+        plan = await kv.revert(**patterns, to=good, dry_run=True)
+        assert [warning.split("'")[1] for warning in plan.warnings] == ["a/tpyo*", "count"]
+
+    run_client(program)
+
+
+def test_unix_time_as_revision_is_rejected_with_its_spelling():
+    async def program(kv):
+        with pytest.raises(SeveralPartitions, match="write @1772366400"):
+            await kv.revert(prefix="a/", to=1772366400)
+        with pytest.raises(FutureRevision, match="write @1772366400"):
+            await kv.history("a", until=1772366400)
+
+    run_client(program, partitions=2)
+
+
+def test_undo_of_delete_restores_last_value_of_busy_key_or_warns():
+    async def is_exact(kv, prefix, writes):
+        async def count():
+            for number in range(writes):
+                await kv.put(f"{prefix}count", str(number))
+
+        await kv.put_many({f"{prefix}{name}": "" for name in (*range(9), "count")})
+        hint = UndoHint(prefix.encode())
+        await asyncio.gather(count(), _delete_range(kv, DeleteRange(prefix=prefix), None, hint))
+        events = await kv.history(f"{prefix}count")
+        last = events[[event.kind for event in events].index("delete") + 1]
+        await kv.revert(prefix=prefix, to=hint.point)
+        assert await kv.count(prefix=prefix) == 10
+        assert hint.is_inexact == ((await kv.get(last.key)).value != last.value)
+        return not hint.is_inexact
+
+    async def program(kv):
+        outcomes = [await is_exact(kv, f"{writes}/", writes) for writes in range(12)]
+        assert outcomes[:2] == [True, True]
+
+    run_client(program, partitions=3)
