@@ -1,25 +1,33 @@
 """Run ``kvorum backup follow``. All its state can be read from the archive again."""
 
 import asyncio
+import math
 import tempfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from typing import NoReturn, TypeVar
 
-from kvorum import AsyncClient, Compacted, KvorumError, WrongCluster
+from kvorum import (
+    AsyncClient,
+    Compacted,
+    KvorumError,
+    PermissionDenied,
+    Unauthenticated,
+    WrongCluster,
+)
 from kvorum._cluster.change_feed import ChangeFeed
 from kvorum_cli.archive.lookup import time_text
 from kvorum_cli.archive.merge import scratch_errors
-from kvorum_cli.archive.objects import Archive, Show
+from kvorum_cli.archive.objects import Archive, Show, show_nothing
 from kvorum_cli.archive.segment_file import SegmentWriter
-from kvorum_cli.archive.store import Store
+from kvorum_cli.archive.store import Store, StoreFull
 from kvorum_cli.archive.tail import NewBase, Tail, append
 from kvorum_cli.archive.upkeep import check_store, oldest_needed, replay_problem
-from kvorum_cli.exits import Stop
+from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.views.table import human_size
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
 
@@ -42,6 +50,29 @@ class Options:
     progress: Callable[[str], AbstractContextManager[Show]]
 
 
+class _BaseBackoff:
+    """Limits unplanned bases, because each one pauses writers and takes space."""
+
+    def __init__(self, first_seconds: float) -> None:
+        self._first_seconds = first_seconds
+        self._delay_seconds = 0.0
+        self._ended = -math.inf
+
+    @contextmanager
+    def attempt(self, problem: str) -> Iterator[None]:
+        """Raise `Stop` if the previous attempt was too recent."""
+        overdue = time.monotonic() - self._ended - self._delay_seconds
+        if overdue < 0:
+            wait = f"waiting {self._delay_seconds:g} s between full backups"
+            raise Stop(Exit.REFUSED, f"{problem}; {wait}")
+        doubled = min(UPKEEP_SECONDS, 2 * (self._delay_seconds or self._first_seconds))
+        self._delay_seconds = 0 if overdue > UPKEEP_SECONDS else doubled
+        try:
+            yield
+        finally:
+            self._ended = time.monotonic()
+
+
 class Follower:
     """Appends segments. A second task saves bases and deletes expired objects."""
 
@@ -55,13 +86,20 @@ class Follower:
         self._oldest = 0
         self._saving = asyncio.Lock()
         self._state = ("", "")
+        self._backoff = _BaseBackoff(options.interval_seconds)
+        self._is_tail_suspect = False
 
     @classmethod
     async def connect(cls, client: AsyncClient, store: Store, options: Options) -> "Follower":
         """Check the cluster and the store. Errors are not retried, because they may be typos."""
         archive = Archive(store, (await ChangeFeed(client).connect()).hex())
-        await _in_thread(lambda: check_store(store))
-        return cls(client, archive, await _in_thread(lambda: Tail.read(archive)), options)
+        follower = cls(client, archive, await _in_thread(lambda: Tail.read(archive)), options)
+        try:
+            await _in_thread(lambda: check_store(store))
+        except StoreFull:
+            await follower._free_space()
+            await _in_thread(lambda: check_store(store))
+        return follower
 
     async def run(self) -> None:
         """Follow until the task is cancelled, or until the cluster is replaced."""
@@ -85,30 +123,42 @@ class Follower:
                 self._enter("retrying", f"{error}; retrying")
                 # While a store rejects writes, each attempt reads the growing backlog again.
                 backoff = max(interval, time.monotonic() - started)
-                pause = backoff if isinstance(error, Stop) else min(interval, RETRY_SECONDS)
+                is_lasting = isinstance(error, Stop | Unauthenticated | PermissionDenied)
+                pause = backoff if is_lasting else min(interval, RETRY_SECONDS)
             await asyncio.sleep(pause)
 
     async def step(self) -> None:
         """Archive the changes up to now, unless another follower is doing so."""
         known = self._tail
-        self._tail = await _in_thread(lambda: known.refreshed(self._archive))
+        read = Tail.read if self._is_tail_suspect else known.refreshed
+        self._is_tail_suspect = False
+        self._tail = await _in_thread(lambda: read(self._archive))
         if self._tail.number > known.number and not self._tail.problem:
             return self._enter("standby", "another follower is writing the archive; standing by")
         try:
             await self._append()
+        except StoreFull:
+            if self._state[0] != "retrying":
+                await self._free_space()
+            raise
         except Compacted:
+            unused = self._new if self._tail.problem else None
             end = time_text(self._tail.last.header.time_us)
             gap = f"the changes after {end} were compacted, so the archive has a gap"
             self._tail, self._new = replace(self._tail, problem=self._tail.problem or gap), None
+            if unused:
+                await _in_thread(lambda: self._archive.delete(unused.base.file.name))
             await self._append()
 
     async def _append(self) -> None:
         tail, new = self._tail, self._new
-        if tail.problem:
-            self._enter("starting", f"{tail.problem}; saving a full backup")
-            if new is None or new.base.first_segment != tail.number:
+        cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
+        if tail.problem and (new is None or new.base.first_segment != tail.number):
+            self._new = None
+            with self._backoff.attempt(tail.problem):
+                self._enter("starting", f"{tail.problem}; saving a full backup")
                 new = self._new = await self._save_base()
-        cut = await self._feed.cut()
+            cut = await self._feed.cut()
         if header := tail.next_header(cut, new, self._oldest):
             if (appended := await self._write(header)) is None:
                 return
@@ -120,13 +170,17 @@ class Follower:
 
     async def _write(self, header: SegmentHeader) -> Tail | None:
         header.cluster_id = bytes.fromhex(self._archive.cluster)
-        if header.time_us - header.since_us > UPKEEP_SECONDS * 1e6:
+        is_behind = header.time_us - header.since_us > UPKEEP_SECONDS * 1e6
+        if is_behind and self._state[0] != "retrying":
             self._enter("catching_up", f"reading the changes since {time_text(header.since_us)}")
-        with scratch_errors(None), tempfile.TemporaryFile() as file:
+        is_quiet = self._state[0] == "following" or self._saving.locked()
+        bar = nullcontext(show_nothing) if is_quiet else self._options.progress("catching up")
+        with scratch_errors(None), tempfile.TemporaryFile() as file, bar as show:
             writer = SegmentWriter(file, header)
             for group, one in enumerate(header.groups, 1):
                 async for page in self._feed.pages(group, one.after, one.through):
                     writer.page(group, page)
+                    show(f"partition {group} of {len(header.groups)}", file.tell(), None)
             checksum = writer.finish()
             return await _in_thread(lambda: append(self._archive, header, file, checksum))
 
@@ -145,7 +199,11 @@ class Follower:
                     lambda: archive.add("bases", base.first_segment, file, saved.checksum)
                 )
                 base.file.CopyFrom(added)
-                await _in_thread(lambda: archive.verify(base, show))
+                try:
+                    await _in_thread(lambda: archive.verify(base, show))
+                except Stop:
+                    await _in_thread(lambda: archive.delete(added.name))
+                    raise
         size = human_size(saved.size_bytes)
         self._options.report("base", f"saved the full backup {base.file.name}, {size}")
         return NewBase(base, [revision for _, revision in saved.revisions])
@@ -185,11 +243,26 @@ class Follower:
 
         In this order, an interrupted deletion does not look like damage.
         """
-        archive, marked = self._archive, self._tail.last.header.oldest_segment
-        if deleted := await _in_thread(lambda: archive.delete_before(marked)):
-            self._options.report("expired", f"deleted {deleted} expired objects")
+        numbers = await _in_thread(self._archive.numbers)
+        listed = await _in_thread(lambda: Tail.read(self._archive, numbers))
+        # A step misses a deleted segment, and that its own numbers expired during a long pause.
+        self._is_tail_suspect = bool(listed.problem) or listed.number > self._tail.number
+        await self._delete_before(listed.last.header.oldest_segment, numbers)
+        await self._choose_oldest(numbers)
+
+    async def _free_space(self) -> None:
+        """Delete expired objects before marking them, because the mark needs space too."""
+        if numbers := await _in_thread(self._archive.numbers):
+            await self._choose_oldest(numbers)
+            await self._delete_before(self._oldest, numbers)
+
+    async def _choose_oldest(self, numbers: list[int]) -> None:
         keep_us = int(self._options.keep_seconds * 1e6)
-        self._oldest = await _in_thread(lambda: oldest_needed(archive, keep_us))
+        self._oldest = await _in_thread(lambda: oldest_needed(self._archive, keep_us, numbers))
+
+    async def _delete_before(self, oldest: int, numbers: list[int]) -> None:
+        if deleted := await _in_thread(lambda: self._archive.delete_before(oldest, numbers)):
+            self._options.report("expired", f"deleted {deleted} expired objects")
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():

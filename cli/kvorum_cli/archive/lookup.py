@@ -32,8 +32,26 @@ def is_archive(location: str) -> bool:
     return bool(URL.match(location)) or (is_path and expand_home(location, str).is_dir())
 
 
-def open_store(location: str, *, create: bool = False) -> Store:
-    """Return the store at `location`. With `create`, create a missing directory."""
+def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]]:
+    """Return the store and its folders, or only the cluster's folder if `location` is one.
+
+    With `create`, create a missing directory.
+    """
+    store = _store_at(location, create=create)
+    if "segments" not in (names := store.names("")):
+        return store, names
+    whole = store.location if URL.match(location) else Path(store.location).absolute().as_posix()
+    parent, _, name = whole.rpartition("/")
+    if not CLUSTER.fullmatch(name):
+        raise Stop(
+            Exit.USAGE,
+            f"{location} has the contents of a cluster's folder; name it after the cluster ID, "
+            "which 'kvorum backup inspect' prints for a file in bases/",
+        )
+    return _store_at(f"{parent}/", create=False), [name]
+
+
+def _store_at(location: str, *, create: bool) -> Store:
     if location not in ("", "-") and not URL.match(location):
         return DirectoryStore(expand_home(location, write_note), create=create)
     # The location is not repeated, because it may contain credentials.
@@ -52,13 +70,7 @@ def open_store(location: str, *, create: bool = False) -> Store:
 
 def open_archives(location: str) -> list[Archive]:
     """Return the archive of each cluster at `location`, which may end with a cluster id."""
-    store = open_store(location)
-    names = store.names("")
-    if "segments" in names:
-        is_url = URL.match(location)
-        whole = store.location if is_url else Path(store.location).absolute().as_posix()
-        parent, _, name = whole.rpartition("/")
-        store, names = open_store(f"{parent}/"), [name]
+    store, names = open_store(location)
     clusters = [one for one in names if CLUSTER.fullmatch(one) and "segments" in store.names(one)]
     if not clusters:
         raise Stop(
@@ -77,9 +89,9 @@ def time_text(time_us: int) -> str:
 class Index:
     """Searches the segments of `archive` that have not expired."""
 
-    def __init__(self, archive: Archive) -> None:
+    def __init__(self, archive: Archive, numbers: list[int] | None = None) -> None:
         self.archive = archive
-        numbers = archive.numbers()
+        numbers = numbers or archive.numbers()
         newest = archive.first_readable(reversed(numbers))
         self.newest = (newest or archive.segment(max(numbers, default=1))).header
         """The last undamaged segment."""

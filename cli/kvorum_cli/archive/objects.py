@@ -50,7 +50,7 @@ class Archive:
 
     def numbers(self) -> list[int]:
         """List the stored segments in order."""
-        names = self.store.names(f"{self.cluster}/segments")
+        names = self.store.objects(f"{self.cluster}/segments")
         return sorted(int(name[:-4]) for name in names if re.fullmatch(r"[0-9]{12}\.kvs", name))
 
     def add_segment(self, number: int, file: BinaryIO) -> bool:
@@ -65,16 +65,20 @@ class Archive:
         self.store.create(f"{self.cluster}/{name}", file)
         return added
 
-    def delete_before(self, oldest: int) -> int:
+    def delete(self, name: str) -> None:
+        """Delete the object `name`."""
+        self.store.delete(f"{self.cluster}/{name}")
+
+    def delete_before(self, oldest: int, numbers: Iterable[int]) -> int:
         """Delete the objects that precede the segment `oldest`, and return how many."""
-        names = [segment_name(number) for number in self.numbers() if number < oldest]
+        names = [segment_name(number) for number in numbers if number < oldest]
         for folder, suffix in SUFFIXES.items():
-            for name in self.store.names(f"{self.cluster}/{folder}"):
+            for name in self.store.objects(f"{self.cluster}/{folder}"):
                 found = re.fullmatch(rf"([0-9]{{12}})-[0-9a-f]{{16}}\.{suffix}", name)
                 if found and int(found[1]) < oldest:
                     names.append(f"{folder}/{name}")
         for name in names:
-            self.store.delete(f"{self.cluster}/{name}")
+            self.delete(name)
         return len(names)
 
     def segment(self, number: int) -> Segment:
@@ -158,7 +162,7 @@ class Archive:
         """Read a whole base."""
         with self.base(base) as reader:
             for _ in reader.blocks():
-                show(base.file.name, reader.offset, base.file.size_bytes)
+                show("verifying", reader.offset, base.file.size_bytes)
 
     @contextmanager
     def _open(self, name: str) -> Iterator[tuple[BinaryIO, str]]:

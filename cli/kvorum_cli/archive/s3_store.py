@@ -6,22 +6,36 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from itertools import product
 from typing import Any, BinaryIO
 
 import obstore.store
 from obstore.exceptions import AlreadyExistsError, BaseError
 
 from kvorum_cli.archive.store import EXCLUSIVE_BYTES_MAX, Damaged, StoreFailed
+from kvorum_cli.exits import Exit, Stop
 
 PART_BYTES = 8 << 20
 PARTS_MAX = 9000
 """S3 accepts 10,000 parts."""
+
+VARIABLES = (
+    (
+        "AWS_ENDPOINT(_URL(_S3)?)?",
+        r"(?i)https?://([\w.-]+|\[[\da-f:.]+\])(:(?P<port>\d{1,5}))?(/[\w./%~-]*)?",
+        "a URL such as https://HOST:PORT",
+    ),
+    ("AWS_(DEFAULT_)?REGION", r"[\w.-]*", "a name such as us-east-1"),
+    ("AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN)", "[^\0-\x1f]*", "free of line breaks"),
+)
+"""The patterns of names and of their valid values. obstore panics on other values."""
 
 
 class S3Store:
     """A `Store` at the URL `location`."""
 
     def __init__(self, location: str) -> None:
+        _check_variables()
         self.location = location
         bucket, _, prefix = location.removeprefix("s3://").partition("/")
         with self._errors():
@@ -38,6 +52,11 @@ class S3Store:
             found = self._store.list_with_delimiter(folder or None)
         paths = [*found["common_prefixes"], *(one["path"] for one in found["objects"])]
         return [path.rpartition("/")[2] for path in paths]
+
+    def objects(self, folder: str) -> list[str]:
+        with self._errors():
+            pages = self._store.list(folder, chunk_size=1000)
+            return [one["path"].removeprefix(f"{folder}/") for page in pages for one in page]
 
     def exists(self, name: str) -> bool:
         with self._errors(), suppress(FileNotFoundError):
@@ -80,6 +99,14 @@ class S3Store:
             yield
         except (BaseError, OSError, ValueError) as error:
             raise StoreFailed(self.location, reason_of(str(error))) from None
+
+
+def _check_variables() -> None:
+    for (names, values, expected), name in product(VARIABLES, os.environ):
+        if re.fullmatch(names, name):
+            found = re.fullmatch(values, os.environ[name], re.ASCII)
+            if not found or int(found.groupdict().get("port") or 0) >= 1 << 16:
+                raise Stop(Exit.USAGE, f"{name} must be {expected}")  # the value may be secret
 
 
 def reason_of(message: str) -> str:

@@ -1,5 +1,6 @@
 """The storage of an archive, and its implementation for a directory."""
 
+import errno
 import os
 import shutil
 from collections.abc import Iterator
@@ -21,6 +22,13 @@ class StoreFailed(Stop):
         super().__init__(Exit.INPUT_OUTPUT, f"cannot access {location}: {reason}")
 
 
+class StoreFull(StoreFailed):
+    """The store has no free space."""
+
+    def __init__(self, location: str) -> None:
+        super().__init__(location, "it is full; add space or shorten --keep")
+
+
 class Damaged(Stop):
     """An object is missing, corrupt or not the expected one."""
 
@@ -35,6 +43,10 @@ class Store(Protocol):
 
     def names(self, folder: str) -> list[str]:
         """List the objects and folders that are directly in `folder`."""
+        ...
+
+    def objects(self, folder: str) -> list[str]:
+        """Like `names`, for a large `folder` without subfolders."""
         ...
 
     def exists(self, name: str) -> bool:
@@ -71,15 +83,21 @@ class DirectoryStore:
                 return os.listdir(self._root / folder)
         return []
 
+    def objects(self, folder: str) -> list[str]:
+        return self.names(folder)
+
     def exists(self, name: str) -> bool:
         with self._errors():
-            return (self._root / name).exists()
+            is_found = (self._root / name).exists()
+            self._root.stat()  # the objects of an unmounted disk are not lost
+            return is_found
 
     def open(self, name: str) -> BinaryIO:
         with self._errors():
             try:
                 return (self._root / name).open("rb")
             except FileNotFoundError:
+                self._root.stat()
                 raise Damaged(f"{self.location}/{name} is missing") from None
 
     def create(self, name: str, file: BinaryIO) -> bool:
@@ -106,4 +124,6 @@ class DirectoryStore:
         try:
             yield
         except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                raise StoreFull(self.location) from None
             raise StoreFailed(self.location, error.strerror or error) from None

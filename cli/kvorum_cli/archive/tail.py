@@ -42,9 +42,9 @@ class Tail:
     problem: str = ""
 
     @classmethod
-    def read(cls, archive: Archive) -> "Tail":
-        """List the archive."""
-        numbers = archive.numbers()
+    def read(cls, archive: Archive, numbers: list[int] | None = None) -> "Tail":
+        """Find the tail among the segments `numbers`, or list the archive."""
+        numbers = numbers or archive.numbers()
         number, last = max(numbers, default=0) + 1, archive.first_readable(reversed(numbers))
         if last is None:
             none = Segment(SegmentHeader(oldest_segment=1), b"", 0, [])

@@ -52,9 +52,9 @@ def _digest(parts: Iterable[bytes]) -> bytes:
     return digest.digest()
 
 
-def oldest_needed(archive: Archive, keep_us: int) -> int:
+def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = None) -> int:
     """Return the first segment that the last `keep_us` need, after verifying its base."""
-    index = Index(archive)
+    index = Index(archive, numbers)
 
     # A segment expires only if the leaders' clocks and the follower's agree.
     def times(header: SegmentHeader) -> tuple[int, int]:

@@ -9,7 +9,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from itertools import pairwise
@@ -23,7 +23,7 @@ from kvorum._cluster.change_feed import ChangeFeed
 from kvorum_cli.archive.follower import Follower, Options
 from kvorum_cli.archive.inspection import Report, inspect_archive
 from kvorum_cli.archive.lookup import locate, open_archives, open_store, time_text
-from kvorum_cli.archive.merge import Merge
+from kvorum_cli.archive.merge import Merge, scratch_errors
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, Seconds, call, settings
@@ -73,7 +73,7 @@ def follow(archive: str, keep: float, interval: float) -> None:
     or Ctrl-C. ARCHIVE is a directory or s3://BUCKET/PREFIX. S3 is configured with
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
     """
-    store = open_store(archive, create=True)
+    store, _ = open_store(archive, create=True)
 
     async def run(client: AsyncClient) -> None:
         options = Options(keep, interval, _report, progress_bar)
@@ -137,10 +137,13 @@ def archived_state(
     time_us = None if to is None else to_microseconds(to)
     index, target = locate(location, time_us)
     time_us, scratch = time_us or target.time_us, near and scratch_near(near)
-    with tempfile.TemporaryFile(dir=scratch) as file:
-        with progress_bar("reading") as show:
+    with ExitStack() as kept:
+        # After a failed write, closing the file fails too.
+        with scratch_errors(scratch), ExitStack() as stack, progress_bar("reading") as show:
+            file = stack.enter_context(tempfile.TemporaryFile(dir=scratch))
             merge = Merge(index.archive, target, time_us, scratch, show)
             merge.write(file, lambda text: write_note(f"warning: {text}"))
+            kept.push(stack.pop_all())
         file.seek(0)
         if isinstance(file.raw, io.FileIO):
             file.raw.name = f"{location} at {time_text(time_us)}"  # for error messages

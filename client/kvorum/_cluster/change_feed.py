@@ -14,6 +14,7 @@ from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ChangesResult, Query
 from kvorum_proto.levels import ARCHIVE_LEVEL
 
+CLOCK_ROUND_US_MAX = 20_000_000
 CHANGES: Decoder[ChangesResult] = Decoder("changes", lambda result: result.changes)
 BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.backup_header)
 
@@ -49,9 +50,8 @@ class ChangeFeed:
         """Return the current position, without `after` and `floor`."""
         # Each round must end in all partitions before the next starts.
         starts = await self._positions(await_prepared=False)
-        clocks = await self._positions(await_prepared=False)
+        clocks, local_us = await self._clocks()
         time_us = median_low(one.now_us for one in clocks)
-        offset_us = time_us - time.time_ns() // 1000
         catalog = await self._catalog()
         cuts = await self._positions(await_prepared=True)
         # A transaction with a write in the cut had been prepared in all its partitions.
@@ -62,7 +62,7 @@ class ChangeFeed:
             )
             for start, at, cut, end in zip(starts, clocks, cuts, ends, strict=True)
         ]
-        return Cut(time_us, offset_us, groups, catalog)
+        return Cut(time_us, time_us - local_us, groups, catalog)
 
     async def pages(self, group: int, after: int, until: int) -> AsyncIterator[ChangePage]:
         """Yield the changes in `(after, until]`, oldest first, or raise `Compacted`."""
@@ -80,6 +80,15 @@ class ChangeFeed:
     async def record(self, time_us: int, interval_seconds: float) -> None:
         """Report that the archive is complete up to `time_us`, or with 0 that there is none."""
         await record_archive(self._caller, time_us, interval_seconds)
+
+    async def _clocks(self) -> tuple[list[ChangesResult], int]:
+        """Return the positions, and the local time at which they were read."""
+        while True:
+            started_us = time.time_ns() // 1000
+            positions = await self._positions(await_prepared=False)
+            # A stalled round would look like a clock that was set, and so cause a gap.
+            if (local_us := time.time_ns() // 1000) - started_us < CLOCK_ROUND_US_MAX:
+                return positions, local_us
 
     async def _positions(self, *, await_prepared: bool) -> list[ChangesResult]:
         caller, query = self._caller, Query(changes=ChangesQuery(await_prepared=await_prepared))

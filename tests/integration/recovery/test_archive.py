@@ -6,7 +6,7 @@ import json
 import random
 import shutil
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -14,11 +14,12 @@ from kvorum import InvalidRequest, Put
 from kvorum._cluster.change_feed import ChangeFeed
 from kvorum_cli.archive.follower import Follower, Options
 from kvorum_cli.archive.inspection import inspect_archive
-from kvorum_cli.archive.lookup import NotCovered, locate, open_archives, time_text
+from kvorum_cli.archive.lookup import NotCovered, locate, open_archives, open_store, time_text
 from kvorum_cli.archive.merge import Merge
 from kvorum_cli.archive.objects import show_nothing
-from kvorum_cli.archive.store import Damaged, DirectoryStore, StoreFailed
+from kvorum_cli.archive.store import Damaged, DirectoryStore, StoreFailed, StoreFull
 from kvorum_cli.archive.upkeep import oldest_needed
+from kvorum_cli.exits import Stop
 from kvorum_cli.main import run
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock, LeasesBlock
 from tests.kit.cluster import reusable_cluster, run_program, running_cluster
@@ -46,9 +47,13 @@ class Site:
     def __init__(self, kv, root):
         self.kv, self.root, self.events, self.warnings = kv, root, [], []
 
-    async def follower(self, keep=3600):
-        options = Options(keep, 0.01, self._report, lambda _: nullcontext(show_nothing))
-        return await Follower.connect(self.kv, DirectoryStore(self.root, create=True), options)
+    async def follower(self, keep=3600, interval=0.01, store=None):
+        options = Options(keep, interval, self._report, self._progress)
+        store = store or DirectoryStore(self.root, create=True)
+        return await Follower.connect(self.kv, store, options)
+
+    def _progress(self, activity):
+        return nullcontext(lambda *_: self.events.append(activity))
 
     def _report(self, event, text):
         self.events.append(event)
@@ -75,6 +80,22 @@ class Site:
 
     def files(self, folder):
         return sorted(self.root.glob(f"*/{folder}/*"))
+
+
+class SmallDisk(DirectoryStore):
+    """A directory with space for `free` more bytes."""
+
+    def __init__(self, root, free):
+        super().__init__(root, create=True)
+        self._capacity = self._used() + free
+
+    def _used(self):
+        return sum(path.stat().st_size for path in self._root.rglob("*.kv?"))
+
+    def create(self, name, file):
+        if self._used() + file.seek(0, io.SEEK_END) > self._capacity:
+            raise StoreFull(self.location)
+        return super().create(name, file)
 
 
 @pytest.fixture(scope="module")
@@ -231,6 +252,44 @@ async def test_deleted_archive_is_started_again_but_not_its_directory(site, foll
     site.root.mkdir()
     await follower.step()
     assert (site.value(), site.report().problems) == (b"1", [])
+
+
+async def test_failing_full_backups_are_spaced_out(site):
+    follower = await site.follower(interval=300, store=SmallDisk(site.root, 10))
+    for words in ("is full", "is full", "waiting 600 s", "waiting 600 s"):
+        with pytest.raises(Stop, match=words):
+            await follower.step()
+    assert site.files("bases") == []
+
+
+@pytest.mark.parametrize("free", [0, 10])
+async def test_shorter_keep_frees_a_full_disk(site, follower, free):
+    await site.write(follower, "1" * 5000)
+    await follower.renew_base()
+    await site.write(follower, "2")
+    restarted = await site.follower(keep=0, store=SmallDisk(site.root, free))
+    with suppress(StoreFull):
+        await site.write(restarted, "3")
+    await restarted.step()
+    assert (site.value(), site.report().problems, len(site.files("bases"))) == (b"3", [], 1)
+
+
+async def test_running_follower_notices_a_deleted_segment(site, follower):
+    for value in "123":
+        await site.write(follower, value)
+    site.files("segments")[1].unlink()
+    await follower.expire()
+    await follower.step()
+    assert site.value() == b"3"
+
+
+async def test_follower_catches_up_in_the_folder_of_its_cluster(site, follower):
+    (folder,) = site.root.iterdir()
+    site.events.clear()
+    await site.write(await site.follower(store=open_store(str(folder))[0]), "1")
+    assert (site.value(), site.events) == (b"1", ["catching up", "following"])
+    with pytest.raises(Stop, match="name it after the cluster ID"):
+        open_archives(str(folder.rename(site.root / "copy")))
 
 
 async def test_revert_reads_a_time_of_the_archive(cluster, site, follower):

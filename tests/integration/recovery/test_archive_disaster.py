@@ -21,7 +21,7 @@ from kvorum_cli.commands.archive import archived_state
 from kvorum_cli.exits import Stop
 from kvorum_proto.times import from_microseconds
 from tests.integration.recovery.test_archive import contents, now_us
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, run_program
+from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, NodeProcess, run_program
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.kit.s3_server import ACCESS_KEY, SECRET_KEY, S3Server
@@ -156,7 +156,7 @@ async def check_cluster(directory, archive, bank, time_us, token):
         cluster.start()
         async with cluster.client() as kv, cluster.client_of("team") as team:
             bank.check({item.key: item async for item in kv.scan(prefix="")}, time_us)
-            async with kv.lock("job") as lock:
+            async with kv.lock("job", ttl=LONG_TTL) as lock:
                 assert lock.token > token
             with pytest.raises(PermissionDenied):
                 await team.get("account/0")
@@ -178,7 +178,7 @@ async def test_restores_have_all_acknowledged_transfers(store, tmp_path):
         first, *_, last = await run_faults(cluster, store, archive, bank, log)
         for task in work:
             task.cancel()
-        async with kv.lock("job", ttl=60) as lock:
+        async with kv.lock("job", ttl=LONG_TTL) as lock:
             token = lock.token
     for node in cluster.nodes:
         shutil.rmtree(node.data)

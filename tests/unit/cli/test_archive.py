@@ -10,10 +10,11 @@ from kvorum._cluster.change_feed import Cut
 from kvorum_cli.archive.changes import Changes
 from kvorum_cli.archive.lookup import Index, NotCovered
 from kvorum_cli.archive.objects import Archive
-from kvorum_cli.archive.s3_store import reason_of
+from kvorum_cli.archive.s3_store import S3Store, reason_of
 from kvorum_cli.archive.segment_file import SegmentReader, SegmentWriter
 from kvorum_cli.archive.store import DirectoryStore
 from kvorum_cli.archive.tail import NewBase, Tail, append
+from kvorum_cli.exits import Stop
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
@@ -107,6 +108,23 @@ def test_every_modification_of_a_segment_is_detected():
 def test_store_errors_omit_credentials(message, monkeypatch):
     monkeypatch.setenv("AWS_SESSION_TOKEN", "hunter2")
     assert "hunter2" not in reason_of(message)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("AWS_ENDPOINT_URL", "127.0.0.1:9000"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:90000"),
+        ("AWS_REGION", "us east"),
+        ("AWS_ACCESS_KEY_ID", "dummy\n"),
+    ],
+)
+def test_malformed_s3_variable_is_named(name, value, monkeypatch):
+    valid = dict.fromkeys(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "dummy")
+    for variable in {**valid, "AWS_ENDPOINT_URL": "http://127.0.0.1:1", name: value}.items():
+        monkeypatch.setenv(*variable)
+    with pytest.raises(Stop, match=f"{name} must be"):
+        S3Store("s3://bucket")  # sends no request
 
 
 @pytest.mark.parametrize(
