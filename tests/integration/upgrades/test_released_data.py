@@ -21,7 +21,11 @@ pytestmark = pytest.mark.parametrize("release", RELEASES, ids=lambda release: re
 
 def unpack(release: Release, directory: Path) -> Any:
     """Unpack the data that `release` wrote, and return the expected items and leases."""
-    with tarfile.open(ARCHIVES / f"{release.version}.tar.xz") as archive:
+    return unpack_file(release.version, directory)
+
+
+def unpack_file(name: str, directory: Path) -> Any:
+    with tarfile.open(ARCHIVES / f"{name}.tar.xz") as archive:
         for member in archive:
             if (file := archive.extractfile(member)) is not None:
                 (directory / member.name).parent.mkdir(parents=True, exist_ok=True)
