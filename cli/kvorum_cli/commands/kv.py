@@ -36,7 +36,7 @@ from kvorum import (
     Txn,
 )
 from kvorum_cli.commands.txn_across import apply_txn
-from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
+from kvorum_cli.commands.undo_hint import UndoHint, range_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import input_name, open_input
@@ -223,7 +223,7 @@ def delete(
     start, end, below = (
         None if one is None else os.fsencode(one) for one in (key, range_end, prefix)
     )
-    stem = below or common_prefix(start or b"", end or b"")
+    stem = below or range_prefix(start or b"", end or b"")
     hint = UndoHint(stem, ("--only", "restore"), is_wider=below is None)
     keys = DeleteRange(start=start, end=end, prefix=below)
     try:

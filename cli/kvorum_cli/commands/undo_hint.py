@@ -71,3 +71,10 @@ def common_prefix(first: bytes, second: bytes) -> bytes:
     """Return the longest common prefix that a shell can pass as an argument."""
     common = os.path.commonprefix([first, second]) or b""  # noqa: RUF071 - keys, not paths
     return common.partition(b"\0")[0]
+
+
+def range_prefix(start: bytes, end: bytes) -> bytes:
+    """Return a `common_prefix` of the keys in [`start`, `end`)."""
+    if end and end[-1]:
+        end = end[:-1] + bytes([end[-1] - 1])
+    return common_prefix(start, end)
