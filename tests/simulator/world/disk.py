@@ -19,10 +19,13 @@ behavior is determined by the given random generator.
 import errno
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 from itertools import pairwise
 from random import Random
 
 from kvorum_server.storage.disk import NoSpaceLeft
+
+PAGE_BYTES = 4096
 
 Interrupt = Callable[[str], None]
 """Called with the name of an operation before it runs. It may raise to fail the operation."""
@@ -36,12 +39,34 @@ class Killed(Exception):
         self.power_loss = power_loss
 
 
+@dataclass(slots=True)
+class _Contents:
+    """`size` bytes: `head`, followed by zeros that are not stored. Most of a segment is zeros."""
+
+    size: int = 0
+    head: bytearray = field(default_factory=bytearray)
+
+    def read(self, offset: int, size: int) -> bytes:
+        return bytes(self.head[offset : offset + size]).ljust(min(size, self.size - offset), b"\0")
+
+    def write(self, offset: int, data: bytes) -> None:
+        self.size = max(self.size, offset + len(data))
+        overlap = max(0, len(self.head) - offset)
+        if len(data) > overlap + PAGE_BYTES and data.endswith(_zeros(len(data) - overlap)):
+            data = data[:overlap]
+        self.head.extend(bytes(max(0, offset - len(self.head))))
+        self.head[offset : offset + len(data)] = data
+
+    def copy(self) -> "_Contents":
+        return _Contents(self.size, self.head.copy())
+
+
 @dataclass(slots=True, eq=False)
 class _Node:
     """An inode, with its visible contents, durable contents and unsynced writes."""
 
-    content: bytearray = field(default_factory=bytearray)
-    durable: bytearray = field(default_factory=bytearray)
+    content: _Contents = field(default_factory=_Contents)
+    durable: _Contents = field(default_factory=_Contents)
     unsynced: list[tuple[int, bytes]] = field(default_factory=list)
     flipped: bool = False
 
@@ -49,8 +74,8 @@ class _Node:
         """Mark the pages of a failed sync clean, and randomly revert them to the durable data."""
         for offset, data in self.unsynced:
             if random.random() < 0.5:
-                old = bytes(self.durable[offset : offset + len(data)])
-                _put(self.content, offset, old.ljust(len(data), b"\0"))
+                old = self.durable.read(offset, len(data))
+                self.content.write(offset, old.ljust(len(data), b"\0"))
         self.unsynced.clear()
 
 
@@ -96,14 +121,14 @@ class SimulatedFile:
         self._put(offset, data)
 
     def _put(self, offset: int, data: bytes) -> None:
-        _put(self._node.content, offset, data)
+        self._node.content.write(offset, data)
         self._node.unsynced.append((offset, bytes(data)))
 
     def read(self, offset: int, size: int) -> bytes:
         """Read the visible contents, durable or not."""
         self._check_open()
         self._disk.interrupt("read")
-        return bytes(self._node.content[offset : offset + size])
+        return self._node.content.read(offset, size)
 
     def sync(self) -> None:
         """Make the contents durable. A failure discards the pending writes."""
@@ -116,13 +141,13 @@ class SimulatedFile:
             self._node.evict(self._disk.random)
             raise
         for offset, data in self._node.unsynced:
-            _put(self._node.durable, offset, data)
+            self._node.durable.write(offset, data)
         self._node.unsynced.clear()
 
     def size(self) -> int:
         """Return the visible length."""
         self._check_open()
-        return len(self._node.content)
+        return self._node.content.size
 
     def close(self) -> None:
         """Close the file. This is idempotent and also allowed after a crash."""
@@ -167,8 +192,8 @@ class SimulatedDisk:
         self.interrupt("create")
         if self.free_bytes() < size:
             raise NoSpaceLeft(errno.ENOSPC, "simulated full disk", name)
-        node = _Node(bytearray(size))
-        node.unsynced.append((0, bytes(size)))
+        node = _Node(_Contents(size))
+        node.unsynced.append((0, _zeros(size)))
         self._change(_NameChange(name, node))
         return SimulatedFile(self, node)
 
@@ -207,7 +232,7 @@ class SimulatedDisk:
 
     def free_bytes(self) -> int:
         """Return the capacity minus the size of the visible files."""
-        log_bytes = sum(len(node.content) for node in self._names.values())
+        log_bytes = sum(node.content.size for node in self._names.values())
         return self.capacity_bytes - self.engine_bytes - log_bytes
 
     def total_bytes(self) -> int:
@@ -224,9 +249,9 @@ class SimulatedDisk:
         for node in dict.fromkeys([*survivors.values(), *self._names.values()]):
             for offset, data in node.unsynced:
                 for start, end in self._surviving_pieces(len(data)):
-                    _put(node.durable, offset + start, data[start:end])
+                    node.durable.write(offset + start, data[start:end])
             node.unsynced.clear()
-            node.content = bytearray(node.durable)
+            node.content = node.durable.copy()
         self._names = survivors
         self._durable_names = dict(survivors)
         self._changes.clear()
@@ -238,9 +263,9 @@ class SimulatedDisk:
         """Flip one bit in both the visible and the durable contents of a file."""
         node = self._named(name)
         node.flipped = True
-        for buffer in (node.content, node.durable):
-            if offset < len(buffer):
-                buffer[offset] ^= 1 << bit
+        for contents in (node.content, node.durable):
+            if offset < contents.size:
+                contents.write(offset, bytes([contents.read(offset, 1)[0] ^ 1 << bit]))
 
     @property
     def damaged(self) -> list[str]:
@@ -249,13 +274,16 @@ class SimulatedDisk:
 
     def durable(self) -> dict[str, bytes]:
         """Return the durable contents of each file."""
-        return {name: bytes(node.durable) for name, node in sorted(self._durable_names.items())}
+        return {
+            name: node.durable.read(0, node.durable.size)
+            for name, node in sorted(self._durable_names.items())
+        }
 
     def copy(self, random: Random) -> "SimulatedDisk":
         """Return an independent disk with the durable contents of this one."""
         clone = SimulatedDisk(random, self.capacity_bytes)
-        for name, content in self.durable().items():
-            node = _Node(bytearray(content), bytearray(content))
+        for name, original in sorted(self._durable_names.items()):
+            node = _Node(original.durable.copy(), original.durable.copy())
             clone._names[name] = clone._durable_names[name] = node
         return clone
 
@@ -286,7 +314,6 @@ def _no_fault(_: str) -> None:
     """Inject no fault."""
 
 
-def _put(buffer: bytearray, offset: int, data: bytes) -> None:
-    if len(buffer) < offset:
-        buffer.extend(bytes(offset - len(buffer)))
-    buffer[offset : offset + len(data)] = data
+@lru_cache(maxsize=32)
+def _zeros(size: int) -> bytes:
+    return bytes(size)
