@@ -6,6 +6,7 @@ nodes, or needs server options, starts its own cluster with ``tests.kit.cluster`
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import Literal
 
 import pytest
 
@@ -25,9 +26,14 @@ def fork_server() -> Iterator[ForkServer]:
     NodeProcess.fork_server = None
 
 
-@pytest.fixture(scope="session")
+def _cluster_scope(config: pytest.Config, **_: str) -> Literal["module", "session"]:
+    # Few slow tests use the cluster, and idling for 15 s costs as much CPU time as starting.
+    return "module" if config.getoption("markexpr") == "slow" else "session"
+
+
+@pytest.fixture(scope=_cluster_scope)
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Run three nodes for the whole test session."""
+    """Run three nodes that the tests share."""
     with reusable_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
         yield cluster
 
