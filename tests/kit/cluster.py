@@ -120,9 +120,9 @@ class NodeProcess:
         assert not self.running
         arguments = ["--name", self.name, "--data", str(self.data), "--listen", self.address]
         arguments += [*self._arguments, *extra_arguments]
-        if self.fork_server and not self._launcher and not self.modules:
+        if self.fork_server and not self._launcher:
             environment = self._environment()
-            self._process = self.fork_server.start(
+            self._process = self.fork_server.of_release(self.modules).start(
                 SERVER, arguments, environment, output=self.log_path
             )
             return

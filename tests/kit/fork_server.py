@@ -5,6 +5,7 @@ environment, but its parent is the fork server, so its exit code must be request
 """
 
 import ctypes
+import gc
 import json
 import os
 import select
@@ -13,12 +14,15 @@ import subprocess
 import sys
 import threading
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
 from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Self
 
 SERVER, KVORUM = "kvorum_server.__main__", "kvorum_cli.main"
+NODE_MODULES = (SERVER, "kvorum_server.node", "kvorum_server.node.node", "uvloop")
+CLI_MODULES = (KVORUM, "kvorum", "kvorum_cli.commands.cluster", "kvorum_cli.commands.member")
 WAIT_TIMEOUT_SECONDS = 90.0
 SYS_PIDFD_OPEN = 434
 
@@ -64,16 +68,22 @@ class ForkServer:
     """The process that holds the imports. Its children are killed when the tests end.
 
     With `process_group` 0, it and its children do not receive Ctrl-C from the terminal.
+    `modules` is the directory of an earlier release to run instead of the current code.
     """
 
-    def __init__(self, process_group: int | None = None) -> None:
+    def __init__(self, process_group: int | None = None, modules: Path | None = None) -> None:
         self._process_group = process_group
+        self._modules = modules
+        self._releases: dict[Path, ForkServer] = {}
+        self._resources = ExitStack()
 
     def __enter__(self) -> Self:
-        environment = {"PYTHONPATH": os.pathsep.join(sys.path), "GRPC_VERBOSITY": "NONE"}
+        paths = [str(self._modules), *sys.path] if self._modules else sys.path
+        imports = NODE_MODULES if self._modules else NODE_MODULES + CLI_MODULES
+        environment = {"PYTHONPATH": os.pathsep.join(paths), "GRPC_VERBOSITY": "NONE"}
         self._lock = threading.Lock()
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "tests.kit.fork_server"],
+            [sys.executable, "-m", "tests.kit.fork_server", *imports],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -83,7 +93,17 @@ class ForkServer:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._resources.close()
         self._process.communicate()
+
+    def of_release(self, modules: Path | None) -> "ForkServer":
+        """Return the fork server of the release in `modules`, or this one for None."""
+        if modules is None:
+            return self
+        if modules not in self._releases:
+            server = ForkServer(self._process_group, modules)
+            self._releases[modules] = self._resources.enter_context(server)
+        return self._releases[modules]
 
     def start(
         self,
@@ -161,6 +181,10 @@ def set_up_child(
 
 
 if __name__ == "__main__":
-    for module in (SERVER, "kvorum_server.node.node", "uvloop", KVORUM, "kvorum"):
-        import_module(module)
+    for module in sys.argv[1:]:
+        with suppress(ModuleNotFoundError):  # release 0.1.0 has no `node.node`
+            import_module(module)
+    # Otherwise each child's garbage collections would scan, and thereby copy, all modules.
+    gc.collect()
+    gc.freeze()
     import_module(serve()).main()
