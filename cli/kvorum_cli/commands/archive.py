@@ -41,6 +41,8 @@ def _parse_keep(context: click.Context, parameter: click.Parameter, value: str) 
     # Taken as seconds, "--keep 30" would delete a month of backups.
     if not value.strip()[-1].isalpha():
         raise click.BadParameter(f"{value} has no unit; give one, as in 30d or 12h")
+    if value.strip().endswith("m") and value.strip()[:-1].strip().isdigit():
+        raise click.BadParameter(f"{value} could mean minutes or months; write 5min or 150d")
     return seconds
 
 

@@ -133,6 +133,7 @@ def test_malformed_s3_variable_is_named(name, value, monkeypatch):
         ("follow s3://ann:hunter2@bucket/x", "credentials in AWS_ACCESS_KEY_ID"),
         ("follow s3:/bucket", "s3://BUCKET/PREFIX"),
         ("follow . --keep 30", "has no unit"),
+        ("follow . --keep 6m", "minutes or months"),
         ("inspect .", "without an archive"),
         ("restore . --data new --to 17", "must be a time"),
         ("restore . --data new --revision-bump 5", "--revision-min"),
