@@ -49,6 +49,7 @@ LONGEST_FILES = (
     "tests/simulator/mutants/test_mutants.py",
     "tests/integration/upgrades/test_rolling_upgrade.py",
     "tests/etcd/test_kubernetes.py",
+    "tests/integration/recovery/test_archive_disaster.py",
     "tests/etcd/test_patroni.py",
     "tests/etcd/test_mirror.py",
     "tests/chaos/test_chaos.py",
