@@ -16,6 +16,8 @@ from tests.kit.cluster import Cluster
 
 KEYS, VALUE_BYTES = 10_000, 900
 TXN_PUTS, TXN_DELETES, WRITERS = 100, 10, 32
+TURNS = 10
+"""The nodes alternate this often in a round, because the machine's speed drifts."""
 AGE_SECONDS = 3
 """Replaces the hour for which revisions are kept regardless of the budget."""
 
@@ -36,16 +38,21 @@ async def measure(
             nodes.append((name, cluster, await stack.enter_async_context(kv)))
         await asyncio.gather(*(_fill(kv, budget) for _, _, kv in nodes))
         for _ in range(rounds):
-            for name, cluster, kv in nodes:
-                await asyncio.sleep(AGE_SECONDS + 1)  # the earlier writes are compacted meanwhile
-                values = {
-                    "listed keys per second": await _list(kv, seconds / 2),
-                    "updates per second": await _update(kv, seconds),
-                    "memory, MiB": resident_megabytes(cluster.nodes[0].pid) * 1e6 / MIB,
-                }
-                log(f"{name}: {values}")
-                results.add({f"{what}: {name}": value for what, value in values.items()})
-            nodes.reverse()
+            await asyncio.sleep(AGE_SECONDS + 1)  # the earlier writes are compacted meanwhile
+            values = {}
+            for what, work in (("lists", _list), ("updates", _update)):
+                rates = dict.fromkeys((name for name, _, _ in nodes), 0.0)
+                for _ in range(TURNS):
+                    for name, _, kv in nodes:
+                        rates[name] += await work(kv, seconds / TURNS)
+                    nodes.reverse()
+                values[f"{what}, ratio of rates"] = rates["full history"] / rates["no history"]
+            for name, cluster, _ in nodes:
+                values[f"memory, MiB: {name}"] = (
+                    resident_megabytes(cluster.nodes[0].pid) * 1e6 / MIB
+                )
+            log(str(values))
+            results.add(values)
         for name, cluster, kv in nodes:
             (status,) = (await kv.cluster_status()).nodes
             results.add({f"database, MiB: {name}": status.state_bytes / MIB})
