@@ -92,7 +92,7 @@ MUTANTS = (
     Mutant(
         agreement.keep_a_conflicting_log_behind_a_snapshot,
         "openraft 674e78aa",
-        profiles.frequent_snapshots,
+        together(profiles.frequent_snapshots, profiles.lingering_leaders),
     ),
     # Commit counting
     Mutant(agreement.leader_counts_itself_before_sync, "etcd#14370", profiles.power_losses),
@@ -221,7 +221,7 @@ MUTANTS = (
         profiles.working_cluster,
         scenario="lock",
     ),
-    Mutant(recipes.hold_expired_lock, "etcd#10811", profiles.working_cluster, scenario="lock"),
+    Mutant(recipes.hold_expired_lock, "etcd#10811", profiles.slow_commit_points, scenario="lock"),
     Mutant(
         recipes.ignore_suspended_time,
         "kvorum 0.1.0",

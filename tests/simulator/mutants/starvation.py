@@ -27,7 +27,13 @@ def propose_only_the_first_upkeep(patch):
 
 def discard_slow_responses(patch):
     """A node discards the response of another group if it takes longer than half a second."""
-    patch.setattr(group_requests, "CALL_TIMEOUT_TICKS", group_requests.RETRY_TICKS_MIN)
+    original = group_requests.GroupRequests.__init__
+
+    def init(self, **options):
+        original(self, **options)
+        self._timeout_ticks = group_requests.RETRY_TICKS_MIN
+
+    patch.setattr(group_requests.GroupRequests, "__init__", init)
 
 
 def lock_expired_keys(patch):
