@@ -2,6 +2,8 @@
 
     python -m bench [etcd]         etcd's Go client and kube-apiserver, relative to etcd
     python -m bench client         the Python client, relative to etcd with aetcd
+    python -m bench recipes        blocking clients in processes, relative to ZooKeeper with kazoo
+    python -m bench scaling        the estimated capacity of nine nodes, relative to three
     python -m bench transactions   transactions on 1, 2 and 4 partitions, relative to puts
     python -m bench options        TLS, the gRPC transport, partitions, Multi-Paxos, write quorums
     python -m bench revisions      client rows, relative to another revision (--baseline DIR)
@@ -31,7 +33,9 @@ from bench import (
     large,
     library,
     ratios,
+    recipes,
     report,
+    scaling,
     storage,
     transactions,
 )
@@ -43,12 +47,22 @@ from tests.kit.cluster import Cluster
 ROWS = {
     "etcd": etcd_api.ROWS,
     "client": library.CLIENT_ROWS,
+    "recipes": recipes.ROWS,
     "options": library.OPTION_ROWS,
     "revisions": library.CLIENT_ROWS,
     "availability": availability.ROWS,
 }
 """The workloads that ``--rows`` selects from."""
-BENCHMARKS = (*ROWS, "transactions", "storage", "large", "expiring", "history", "archive")
+BENCHMARKS = (
+    *ROWS,
+    "transactions",
+    "storage",
+    "large",
+    "expiring",
+    "history",
+    "archive",
+    "scaling",
+)
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -84,6 +98,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
         case "archive":
             results = await archive.measure(directory, gib or 1, rounds, _log)
+        case "scaling":
+            results = await scaling.measure(directory, seconds, rounds, _log)
         case "history":
             results = await history.measure(directory, gib or 0.5, seconds, rounds, _log)
         case "expiring":
@@ -105,6 +121,8 @@ async def _compare(options: argparse.Namespace, directory: Path) -> list[ratios.
             comparisons = await etcd_api.measure(*common, options.etcd, options.objects, _log)
         case "client":
             comparisons = await library.against_etcd(*common, options.etcd, _log)
+        case "recipes":
+            comparisons = await recipes.measure(*common, _log)
         case "options":
             comparisons = await library.against_defaults(*common, _log)
         case _:
@@ -112,6 +130,8 @@ async def _compare(options: argparse.Namespace, directory: Path) -> list[ratios.
     print(*ratios.table(comparisons), sep="\n")
     if options.benchmark == "etcd":
         print(etcd_api.geometric_mean_line(comparisons))
+    elif options.benchmark == "recipes":
+        print(f"Geometric mean: {ratios.mean(comparisons)}")
     return comparisons
 
 

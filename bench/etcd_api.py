@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from statistics import geometric_mean, median
 
 import grpc
 from google.protobuf.empty_pb2 import Empty
@@ -117,15 +116,10 @@ async def measure(
 
 
 def geometric_mean_line(comparisons: Sequence[ratios.Comparison]) -> str:
-    """Format the geometric mean of the Go client's median ratios, with its range by round."""
-    rows = [one.ratios for one in comparisons if one.name.endswith("-go")]
-    if not rows:
-        return ""
-    rounds = [geometric_mean(one) for one in zip(*rows, strict=True)]
-    return (
-        f"Geometric mean of {len(rows)} workloads of the Go client: "
-        f"{geometric_mean(map(median, rows)):.2f} ({min(rounds):.2f}..{max(rounds):.2f})"
-    )
+    """Format the geometric mean of the Go client's rows."""
+    rows = [one for one in comparisons if one.name.endswith("-go")]
+    subject = f"{len(rows)} workloads of the Go client"
+    return f"Geometric mean of {subject}: {ratios.mean(rows)}" if rows else ""
 
 
 async def _start_go(

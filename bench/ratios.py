@@ -7,7 +7,7 @@ the machine cancel out. The order is reversed in every second round.
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
-from statistics import median
+from statistics import geometric_mean, median
 
 from bench.load import Job, Measurement
 
@@ -129,6 +129,13 @@ def row(comparison: Comparison) -> str:
         comparison.medians("client_cpu_us"),
     )
     return f"| {' | '.join(cells)} |"
+
+
+def mean(comparisons: Sequence[Comparison]) -> str:
+    """Format the geometric mean of the median ratios, with its range by round."""
+    rows = [one.ratios for one in comparisons]
+    rounds = [geometric_mean(one) for one in zip(*rows, strict=True)]
+    return f"{geometric_mean(map(median, rows)):.2f} ({min(rounds):.2f}..{max(rounds):.2f})"
 
 
 def table(comparisons: Sequence[Comparison]) -> Iterator[str]:
