@@ -13,7 +13,7 @@ from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes, Item
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class Hold:
     """The record of one acquisition of a distributed lock.
 

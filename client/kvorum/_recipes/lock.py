@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
+from weakref import ref
 
 from kvorum._blocking import (
     BlockingContext,
@@ -40,8 +41,11 @@ from kvorum._types import Bytes, Duration, Participant
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_task_holds: ContextVar[tuple[Hold, ...]] = ContextVar("kvorum locks", default=())
-"""The acquisitions of the current task, and those of its parents when they created it."""
+_task_holds: ContextVar[tuple[ref[Hold], ...]] = ContextVar("kvorum locks", default=())
+"""The acquisitions of the current task, and those of its parents when they created it.
+
+The references are weak because a hold's callbacks copy the context, which names the previous hold.
+"""
 _call_locks: ContextVar[tuple[tuple["Lock", "Lock"], ...]] = ContextVar("kvorum calls", default=())
 """The decorator and its copy for each enclosing call under a shared lock, innermost first."""
 
@@ -182,7 +186,7 @@ class Lock:
             return copy.fence
         if self._guarded is None:
             self._taken()
-        thread, inherited = calling_thread(), _task_holds.get()
+        thread, inherited = calling_thread(), [one() for one in _task_holds.get()]
         holds = self._entered[:]
         if holds and self._is_reused:
             # A late write must not borrow the hold of the next thread or task.
@@ -354,8 +358,9 @@ class Lock:
                     guard.lose(ended.result())
 
             hold.contender.ended.add_done_callback(report)
-            others = (one for one in _task_holds.get() if one.depth and one is not hold)
-            _task_holds.set((*others, hold))
+            holds = (one() for one in _task_holds.get())
+            others = (ref(one) for one in holds if one and one.depth and one is not hold)
+            _task_holds.set((*others, ref(hold)))
         self._entered.append(hold)
 
     async def _take(self, begin: Begin | None) -> bool:

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvorum import JSON, AsyncClient, Client, InvalidRequest, LockLost
+from kvorum._recipes.client import Hold
 from kvorum.testing import Cluster
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -133,3 +134,17 @@ async def test_decorating_read_lock_reports_the_loss_to_its_call(endpoints):
 
         with pytest.raises(LockLost):
             await write()
+
+
+def count_holds():
+    gc.collect()
+    return sum(type(one) is Hold for one in gc.get_objects())
+
+
+async def test_task_does_not_retain_released_locks(endpoints):
+    before = count_holds()
+    async with AsyncClient(endpoints, timeout=30) as kv:
+        for _ in range(20):
+            async with kv.lock("repeated"):
+                pass
+        assert count_holds() - before <= 1
