@@ -71,5 +71,5 @@ def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = No
     archive.verify(kept.base)
     for segment in archive.chain(kept.base.first_segment, kept.number):
         for _ in archive.pages(segment):
-            pass
+            pass  # reading verifies them
     return kept.base.first_segment

@@ -83,7 +83,7 @@ def revert(
 
     Shows the keys to delete, restore and change, and asks for confirmation. A key that changes
     after the preview is not overwritten; without --skip-conflicts, the exit code is then 3. GLOB
-    must match the whole key. TIME is an age such as '10m ago', or ISO 8601.
+    must match the whole key. TIME is, for example, '10m ago', 'yesterday 17:00' or ISO 8601.
     """
     ranges = (key is not None) + (prefix is not None) + everything
     if ranges > 1 or not (ranges or match):
