@@ -70,6 +70,8 @@ class RecipeClient(KeyValue):
         This set detects a thread that requests a lock for which it is already waiting, for example
         from a signal handler. That would deadlock.
         """
+        self.failed_tries: dict[bytes, float] = {}
+        """When a non-blocking acquisition last failed, by the lock's key prefix."""
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
         """Return the key prefix of the lock, queue or similar object `name` in the client's

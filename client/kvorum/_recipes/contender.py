@@ -20,7 +20,7 @@ from kvorum._errors import DeadlineExceeded, Locked, Unavailable, UnknownOutcome
 from kvorum._kv.fence import Fence, own_fence
 from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.renewal import KeptAliveLease
-from kvorum._operations import RecipeKey
+from kvorum._operations import RecipeKey, prefix_end
 from kvorum._types import Participant
 from kvorum_proto.command_pb2 import CommandBatch, PutResult, Range, RangeResult
 
@@ -106,6 +106,10 @@ class Contender:
             self.ended.set_result("its lease expired or was revoked")
 
 
+class NotEmpty(Exception):
+    """`contend` found a key under one of its `unless` prefixes, and wrote nothing."""
+
+
 async def contend(
     leases: LeaseKeeper,
     prefix: bytes,
@@ -113,15 +117,11 @@ async def contend(
     ttl_ms: int,
     value: bytes = b"",
     reads: Sequence[Range] = (),
+    unless: Sequence[bytes] = (),
 ) -> Contender:
-    """Join the wait queue of a lock or similar object, and return this client's queue entry.
+    """Join the queue under `prefix`. The result's `seen` has `reads` as of just before that.
 
-    The entry is a new key under `prefix`, attached to a new lease. The txn that creates the key
-    first reads the key ranges in `reads`, for example to find the clients that are already waiting.
-    The results are in the `seen` attribute of the returned entry.
-
-    Raise `Unavailable` if the cluster is unreachable. After a failure, the lease is revoked or
-    expires, so the key does not remain.
+    Raise `NotEmpty` or `Unavailable`. After a failure, the key does not remain.
     """
     caller = leases.caller
     table = await caller.table("txn", None)
@@ -129,6 +129,8 @@ async def contend(
     lease = leases.new_id()
     batch = CommandBatch()
     txn = batch.submissions.add().txn
+    for empty in unless:
+        txn.compares.add(key=empty, range_end=prefix_end(empty), create_revision=0)
     for read in reads:
         txn.success.add().range.CopyFrom(read)
     grant = txn.success.add().lease_grant
@@ -149,6 +151,8 @@ async def contend(
                 f"object, because the registration request failed: {error}"
             ) from error
         raise
+    if not response.succeeded:
+        raise NotEmpty
     *seen, _, written = response.results
     ended: asyncio.Future[str] = loop.create_future()
 

@@ -14,17 +14,23 @@ read the queue as soon as one watched key is deleted, often only to find that it
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
 from operator import attrgetter
 
 from kvorum._core.results import RANGE
 from kvorum._errors import KvorumError, LimitExceeded
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.contender import Contender, contend, participant, while_held
+from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
 from kvorum._recipes.mirror import read_state, until_deleted
 from kvorum._recipes.wait_timeout import Begin
 from kvorum._types import Duration, Participant, ScanResult
 from kvorum_proto.command_pb2 import Query, Range, RangeResult
+
+RECENT_SECONDS = 2.0
+"""How long after a failed try the next one starts with a read."""
+FAILED_TRIES_MAX = 1024
 
 
 class WaitQueue:
@@ -51,20 +57,32 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Join this wait queue, and wait until this client holds the lock or a semaphore permit.
-        Return this client's entry in the queue.
+        """Join the queue, and return the entry once it holds the lock or a permit.
 
-        If the client has to wait, call `begin()` first, so that the caller can start a timeout. If
-        `begin` is None, never wait: return None if the lock or permit is not free.
-
-        If the client loses its lease while waiting, it rejoins at the end of the queue. Raise
-        `Unavailable` if the cluster is unreachable. After a failure, the client's key does not
-        remain in the queue.
+        Call `begin` before waiting; without it, return None instead of waiting. A waiter that loses
+        its lease rejoins at the end. After a failure, the entry does not remain.
         """
-        reads = [_nearest(prefix, prefix_end(prefix), self._known) for prefix in self._behind]
+        if begin is not None:
+            return await self._join(ttl_ms, value, begin)
+        # A read is cheaper than a failed write, but would add a round trip to a free lock.
+        failed, now = self._client.failed_tries, self._client.leases.now()
+        is_probably_held = now - failed.get(self.prefix, -inf) < RECENT_SECONDS
+        if not (is_probably_held and await self.is_full(None)):
+            with suppress(NotEmpty):
+                if contender := await self._join(ttl_ms, value, None):
+                    failed.pop(self.prefix, None)
+                    return contender
+        if len(failed) >= FAILED_TRIES_MAX:
+            failed.clear()
+        failed[self.prefix] = now
+        return None
+
+    async def _join(self, ttl_ms: int, value: bytes, begin: Begin | None) -> Contender | None:
+        leases, unless = self._client.leases, () if begin else self.excluded_by
+        reads = [] if unless else self._newest(self._known)
         while True:
             contender = await contend(
-                self._client.leases, self.prefix, ttl_ms=ttl_ms, value=value, reads=reads
+                leases, self.prefix, ttl_ms=ttl_ms, value=value, reads=reads, unless=unless
             )
             try:
                 ahead = self._ahead(contender.seen)
@@ -80,6 +98,9 @@ class WaitQueue:
             if contender.is_held:
                 return contender
 
+    def _newest(self, limit: int) -> list[Range]:
+        return [_nearest(prefix, prefix_end(prefix), limit) for prefix in self._behind]
+
     async def head(self, timeout: Duration | None) -> Participant | None:
         """Return the client that holds the lock, which is the first one in the wait queue. Return
         None if the queue is empty.
@@ -93,9 +114,15 @@ class WaitQueue:
 
     async def is_full(self, timeout: Duration | None) -> bool:
         """Return whether a new contender would have to wait."""
-        count = self._client.count
-        counts = [await count(prefix=RecipeKey(one), timeout=timeout) for one in self._behind]
-        return sum(counts) >= self._capacity
+        queries = [Query(range=read) for read in self._newest(self._capacity)]
+        return len(self._ahead(await self._read(queries, timeout))) >= self._capacity
+
+    async def _read(self, queries: list[Query], timeout: Duration | None) -> list[ScanResult]:
+        caller = self._client.caller
+        route = caller.route(await caller.table("scan", timeout), self.prefix)
+        return await caller.finish_all(
+            [caller.start_query(route, query, RANGE, timeout) for query in queries]
+        )
 
     @property
     def excluded_by(self) -> Sequence[bytes]:
@@ -154,22 +181,23 @@ class WaitQueue:
             raise error
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
-        """Read the keys of the clients that are ahead of this client in the queue for a lock or
-        semaphore. Return the nearest of these keys, and the revision of the read.
-
-        `contender` is this client's entry in the queue. Mark it as lost if its key no longer
-        exists, for example because its lease has expired.
+        """Return the nearest keys ahead of `contender`, and the revision of the read. Mark
+        `contender` as lost if its key is gone.
         """
-        caller = self._client.caller
-        route = caller.dispatcher.route(contender.kept_lease.group)
         token = contender.key[len(self.prefix) :]
-        reads = [_nearest(contender.key, b"", 1)]
-        reads += [_nearest(prefix, prefix + token, self._known) for prefix in self._behind]
-        calls = [caller.start_query(route, Query(range=read), RANGE, None) for read in reads]
-        own, *pages = await caller.finish_all(calls)
+        reads = [_nearest(prefix, prefix + token, self._known) for prefix in self._behind]
+        reads.append(_nearest(contender.key, b"", 1))
+        # No key can appear ahead of an existing one. Any state since the registration can therefore
+        # prove that the wait is over, even that of a deposed leader.
+        for consistency in (Query.OPTIMISTIC, Query.LINEARIZABLE):
+            queries = [Query(range=read, consistency=consistency) for read in reads]
+            *pages, own = await self._read(queries, None)
+            ahead, revision = self._ahead(pages), min(page.revision for page in pages)
+            if own.items and revision >= contender.token and len(ahead) < self._capacity:
+                break
         if not own.items:
             contender.lose()
-        return self._ahead(pages), min(page.revision for page in pages)
+        return ahead, revision
 
 
 def _nearest(start: bytes, end: bytes, limit: int) -> Range:

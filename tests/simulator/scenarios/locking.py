@@ -8,6 +8,7 @@ are short enough for the lock to expire before its holder recovers.
 import asyncio
 
 from kvorum._client import AsyncClient
+from kvorum._recipes.lock import Lock
 from tests.simulator.checks.checkers import require
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.run import ScenarioRun
@@ -30,6 +31,8 @@ class Locking:
         """Acquire the lock, reenter it, and keep writing after the inner release."""
         timeout = None if process.faults_stopped else self._generator.choice((None, 0.1, 3.0))
         ttl = TTL if process.faults_stopped else self._generator.choice(TTLS)
+        if self._generator.random() < 0.2:
+            await self._poll(kv.lock(NAME, ttl=ttl), process)
         async with kv.lock(NAME, ttl=ttl, timeout=timeout, reentrant=True) as lock:
             with self._resource.hold(process, lock.token, lock.lost.is_set):
                 steps, step_mean = self._generator.randrange(4), 0.05
@@ -42,6 +45,15 @@ class Locking:
                 for _ in range(steps):
                     await asyncio.sleep(self._generator.expovariate(1 / step_mean))
                     await self._resource.write(lock.token)
+
+    async def _poll(self, lock: Lock, process: Process) -> None:
+        """Try the lock twice, because a try after a failure starts with a read."""
+        if await lock.try_acquire() or await lock.try_acquire():
+            try:
+                with self._resource.hold(process, lock.token, lock.lost.is_set):
+                    await self._resource.write(lock.token)
+            finally:
+                await lock.release()
 
     async def check(self, kv: AsyncClient) -> None:
         """Acquire the lock once more, and check that no write had a higher fencing token."""
