@@ -35,6 +35,7 @@ class Reader:
         "events",
         "feeds",
         "is_slow",
+        "is_urgent",
         "last_feed",
         "size_bytes",
         "taken",
@@ -62,6 +63,8 @@ class Reader:
         """Whether the watch is paused because too many events are unread. While the watch is
         paused, nodes send it no events.
         """
+        self.is_urgent = False
+        """Whether to prefer the leader, which has each event before its followers."""
         self.error: KvorumError | None = None
         """The error to raise after the buffered events."""
         self.wanted: Promise | None = None

@@ -71,6 +71,8 @@ If a node rejects a watch request, the client avoids it for a random fraction of
 """
 IDLE_STREAM_SECONDS = 30.0
 """How long an unused stream stays open for the next watch."""
+FREQUENT_WAIT_SECONDS = 1.0
+"""A recipe's watch prefers the leader if it starts this soon after the previous one."""
 ASSIGN_SECONDS = 0.050
 """The interval between attempts to find a node for the watches that no node is serving."""
 
@@ -103,7 +105,7 @@ class WatchRegistry:
         """
         self._feeds = 0
         self._unread_bytes = 0
-        self._assigned_at = 0.0
+        self._assigned_at = self._urgent_until = 0.0
         self._to_open: list[Link] = []
 
     # --- Readers ---
@@ -128,6 +130,12 @@ class WatchRegistry:
         for feed in reader.feeds:
             self._wait(feed)
         return reader
+
+    def record_wait(self, reader: Reader, now: float) -> None:
+        """Record that a lock or another recipe waits for the new watch `reader`."""
+        # Rare waits stay spread over the nodes, so that a failover breaks fewer connections.
+        reader.is_urgent = now < self._urgent_until
+        self._urgent_until = now + FREQUENT_WAIT_SECONDS
 
     def end(self, reader: Reader, error: KvorumError | None = None) -> None:
         """End a watch, identified by its event buffer `reader`. Idempotent.
@@ -411,7 +419,9 @@ class WatchRegistry:
         self._assigned_at = now
         for group, feeds in self._waiting.items():
             while feeds:
-                stream = self._choose(group, now)
+                is_urgent = next(iter(feeds)).reader.is_urgent
+                leader = self._dispatcher.leader_of(group) if is_urgent else ""
+                stream = self._choose(group, now, leader)
                 if stream is None or stream.link.state is LinkState.OPENING:
                     break
                 if stream.link.state is LinkState.IDLE:
@@ -423,7 +433,7 @@ class WatchRegistry:
                     del feeds[feed]
                     stream.put(feed)
 
-    def _choose(self, group: int, now: float) -> NodeFeeds | None:
+    def _choose(self, group: int, now: float, preferred: str) -> NodeFeeds | None:
         """Return the best node to serve a new watch on `group`. Return None if no node is usable
         now, for example because all have recently failed.
         """
@@ -438,7 +448,7 @@ class WatchRegistry:
                 and stream.rejected_until.get(group, 0.0) <= now
             )
 
-        def cost(stream: NodeFeeds) -> tuple[bool, bool, bool, int, bool, float]:
+        def cost(stream: NodeFeeds) -> tuple[bool, bool, bool, int, bool, bool, float]:
             link = stream.link
             is_open = link.state is LinkState.READY
             return (
@@ -446,6 +456,7 @@ class WatchRegistry:
                 _should_avoid(link, now),
                 not self._dispatcher.directory.may_hold(group, link.address),
                 len(stream.feeds) // self._feeds_per_stream,
+                link.address != preferred,
                 not is_open,
                 stream.rank,
             )

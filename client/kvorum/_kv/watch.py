@@ -161,6 +161,8 @@ class Watch:
                     [self._create(group, revision) for group, revision in start_revisions.items()],
                     pump.loop.time(),
                 )
+                if self.checks_silence:
+                    self._connections.watches.record_wait(self._reader, pump.loop.time())
                 pump.flush_soon()
         assert self._pump is not None, "a started watch has a pump"
         if self._pump.loop.is_closed():

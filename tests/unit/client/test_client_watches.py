@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from kvorum._core.call import Outcome
 from kvorum._core.dispatch import ProtocolViolation
+from kvorum._core.link import Link
 from kvorum._core.subscriptions import Reader
 from kvorum._core.watch_registry import (
     AVOID_SECONDS,
@@ -553,3 +554,24 @@ def test_watch_leaves_lagging_node_only_if_another_serves_it(others_reject, expe
     setup.watches.leave(reader.feeds[0], setup.now)
     setup.exchange_frames()
     assert setup.carriers(reader) == [expected]
+
+
+@pytest.mark.parametrize(("pause", "expected"), [(0.1, "n3:1"), (1.5, "n1:1")])
+def test_only_frequent_waits_watch_at_the_leader(pause, expected):
+    setup = Setup()
+    setup.dispatcher.route(1).target = Link("n3:1")
+    for address in ("n1:1", expected):
+        reader = setup.watch()
+        setup.watches.record_wait(reader, setup.now)
+        setup.flush()
+        for dialled in setup.dialled():
+            setup.open(dialled)
+        setup.flush()
+        assert reader.feeds[0].carrier.link.address == address
+        setup.now += pause
+    setup.watches.broken(setup.nodes[expected].link, "reset", setup.now)
+    setup.flush()
+    for dialled in setup.dialled():
+        setup.open(dialled)
+    setup.flush()
+    assert reader.feeds[0].carrier.link.address != expected
