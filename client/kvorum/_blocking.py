@@ -239,6 +239,15 @@ def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any
     return _derived(method, run)
 
 
+def direct(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]:
+    """Expose a thread-safe `method` without I/O, which runs in the calling thread.
+
+    A signal can interrupt it anywhere, so it must take effect in a single step.
+    """
+    derived: Method[A, P, T] = _derived(method, lambda self, call: self._thread.run_here(call))
+    return derived
+
+
 def factory(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]:
     """Expose a `method` that only constructs an object, which also works in a forked child."""
 
@@ -246,7 +255,7 @@ def factory(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[
         def make() -> W:
             local = self._local()
             bound_method = functools.partial(method, local._original, *args, **kwargs)
-            return twin(local._thread.create(bound_method), local._thread)
+            return twin(local._thread.run_here(bound_method), local._thread)
 
         made = make()
         cast("Blocking[B]", made)._remake = make

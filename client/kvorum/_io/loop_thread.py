@@ -275,12 +275,12 @@ class LoopThread:
         while runner.thread and not (runner.is_gone or self.is_current):
             runner.ended.get(WAIT_SECONDS)
 
-    def create(self, make: Callable[[], T]) -> T:
-        """Run the constructor `make` in the current thread, without starting the loop."""
+    def run_here(self, function: Callable[[], T]) -> T:
+        """Run `function` in the current thread, without starting the loop."""
         self._check_open()
         context = contextvars.copy_context()
         context.run(_current_call.set, LoopCall(self._runner, None))
-        return context.run(make)
+        return context.run(function)
 
     def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
         """Run `work` in the loop's thread, and return its result.

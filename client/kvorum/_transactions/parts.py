@@ -249,7 +249,8 @@ class Parts:
         The commit checks an item for conflicts only if the caller has iterated over that item.
         """
         self._scans.append(scanned)
-        own = {key: write for key, write in self.writes.items() if scanned.includes(key)}
+        writes = self.writes.copy()  # another thread may add one
+        own = {key: write for key, write in writes.items() if scanned.includes(key)}
         unseen = sorted(own, reverse=not scanned.reverse)
         left = limit or -1
 

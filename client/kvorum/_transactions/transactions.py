@@ -14,6 +14,7 @@ Other clients can make a commit fail in two ways:
 
 import asyncio
 import weakref
+from _thread import RLock  # gevent replaces `threading.RLock`
 from collections.abc import AsyncIterator, Iterable, Mapping
 from operator import index
 from types import TracebackType
@@ -25,6 +26,7 @@ from kvorum._blocking import (
     asynchronous,
     attribute,
     blocking,
+    direct,
     iterating,
     plain,
 )
@@ -135,6 +137,8 @@ class Transaction:
         self._retries = retries
         """The retry state of `run_transaction`; None for a transaction that runs once."""
         self._parts = Parts()
+        self._writing = RLock()
+        """Orders the writes of a blocking client's threads, and the start of the commit."""
         self._fences = fences
         self._completions: list[Completion] = []
         self._attempted: dict[int, TransactionPart] = {}
@@ -478,8 +482,9 @@ class Transaction:
             self._write(key, Delete(key))
 
     def _write(self, key: bytes, write: Write) -> None:
-        self._check_open()
-        self._parts.write(key, write)
+        with self._writing:
+            self._check_open()
+            self._parts.write(key, write)
         self._expect_commit(key[:60])
 
     def _expect_commit(self, written: object) -> None:
@@ -509,7 +514,8 @@ class Transaction:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._is_over = True
+        with self._writing:
+            self._is_over = True
         if error is not None:
             self._return_jobs()
             await self._check_cause(error)
@@ -696,8 +702,8 @@ class BlockingTransaction(BlockingContext[Transaction]):
     get = blocking(Transaction.get)
     get_many = blocking(Transaction.get_many)
     scan = iterating(Transaction.scan)
-    put = plain(Transaction.put)
-    delete = plain(Transaction.delete)
-    increment = plain(Transaction.increment)
+    put = direct(Transaction.put)
+    delete = direct(Transaction.delete)
+    increment = direct(Transaction.increment)
     enqueue = plain(Transaction.enqueue)
     finish = plain(Transaction.finish)

@@ -4,7 +4,15 @@ from collections.abc import AsyncIterator, Iterable
 from types import TracebackType
 from typing import Generic, Self, SupportsIndex, TypeVar
 
-from kvorum._blocking import Blocking, BlockingContext, attribute, blocking, iterating, plain
+from kvorum._blocking import (
+    Blocking,
+    BlockingContext,
+    attribute,
+    blocking,
+    direct,
+    iterating,
+    plain,
+)
 from kvorum._kv.jobs import AnyJob, AnyQueue
 from kvorum._kv.key_dict import KeyDict
 from kvorum._transactions.transactions import Transaction
@@ -157,7 +165,7 @@ class BlockingTypedTransaction(BlockingContext[TypedTransaction[T]]):
     get = blocking(TypedTransaction[T].get)
     get_many = blocking(TypedTransaction[T].get_many)
     scan = iterating(TypedTransaction[T].scan)
-    put = plain(TypedTransaction[T].put)
-    delete = plain(TypedTransaction[T].delete)
+    put = direct(TypedTransaction[T].put)
+    delete = direct(TypedTransaction[T].delete)
     enqueue = plain(TypedTransaction[T].enqueue)
     finish = plain(TypedTransaction[T].finish)

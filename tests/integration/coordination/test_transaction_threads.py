@@ -1,0 +1,32 @@
+"""The writes of a blocking transaction run in the calling threads."""
+
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+
+from kvorum import Client, InvalidRequest
+
+THREADS = 4
+
+
+def test_commit_during_writes_of_threads_includes_every_accepted_write(cluster, request):
+    interval, started = sys.getswitchinterval(), threading.Barrier(THREADS + 1, timeout=60)
+    request.addfinalizer(lambda: sys.setswitchinterval(interval))
+    sys.setswitchinterval(1e-5)
+
+    def add_until_commit(transaction):
+        for accepted in count():
+            if accepted == 1000:
+                started.wait()
+            try:
+                transaction.increment("sum of threads")
+            except InvalidRequest:
+                break
+        return accepted
+
+    with Client(cluster.endpoints, timeout=60) as kv, ThreadPoolExecutor(THREADS) as pool:
+        with kv.transaction() as transaction:
+            counts = pool.map(add_until_commit, [transaction] * THREADS)
+            started.wait()
+        assert int(kv.get("sum of threads").value) == sum(counts)
