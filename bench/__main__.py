@@ -130,8 +130,8 @@ async def _compare(options: argparse.Namespace, directory: Path) -> list[ratios.
     print(*ratios.table(comparisons), sep="\n")
     if options.benchmark == "etcd":
         print(etcd_api.geometric_mean_line(comparisons))
-    elif options.benchmark == "recipes":
-        print(f"Geometric mean: {ratios.mean(comparisons)}")
+    elif rows := [one for one in comparisons if one.baseline_name == recipes.BASELINE]:
+        print(f"Geometric mean against {recipes.BASELINE}: {ratios.mean(rows)}")
     return comparisons
 
 

@@ -76,16 +76,12 @@ class EtcdConnection:
                 await watch.cancel()
             await asyncio.wait(following)
 
-    async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
-        calls: list[Call] = []
-        sessions = {
-            client: (await client.lease(LOCK_TTL_SECONDS)).id
-            for client in self._first_clients(clients)
-        }
-        for client, name in zip(cycle(sessions), names, strict=False):
-            prefix = b"%s/" % name.encode()
-            calls.append(partial(self._lock_and_unlock, client, sessions[client], prefix))
-        return calls
+    async def lockers(self, names: Sequence[str], /) -> list[Call]:
+        (client,) = self._first_clients(1)
+        session = (await client.lease(LOCK_TTL_SECONDS)).id
+        return [
+            partial(self._lock_and_unlock, client, session, f"{name}/".encode()) for name in names
+        ]
 
     async def _lock_and_unlock(self, client: Client, session: int, prefix: bytes) -> None:
         """Acquire and release a lock, like ``Mutex.Lock`` and ``Mutex.Unlock``."""
@@ -103,19 +99,5 @@ class EtcdConnection:
         entered = await client.kvstub.Txn(entering)
         assert entered.succeeded, "two tasks of one client requested the same lock"
         _, first = entered.responses
-        if first.response_range.kvs[0].key != key:
-            await self._wait(client, prefix, end, entered.header.revision - 1)
-            assert await client.get(key) is not None, "the lease expired during the wait"
+        assert first.response_range.kvs[0].key == key, "the lock is contended"
         await client.delete(key)
-
-    async def _wait(self, client: Client, prefix: bytes, end: bytes, revision: int) -> None:
-        """Wait until all lock keys created up to `revision` have been deleted."""
-        rpc = self._aetcd.rpc
-        nearest = rpc.RangeRequest(key=prefix, range_end=end, limit=1, max_create_revision=revision)
-        nearest.sort_order, nearest.sort_target = rpc.RangeRequest.DESCEND, rpc.RangeRequest.CREATE
-        while (found := await client.kvstub.Range(nearest)).kvs:
-            await client.watch_once(
-                found.kvs[0].key,
-                start_revision=found.header.revision + 1,
-                kind=self._aetcd.rtypes.EventKind.DELETE,
-            )

@@ -47,13 +47,12 @@ class KvorumConnection:
         self._clients += [self._connect() for _ in range(clients - len(self._clients))]
         return self._clients[:clients]
 
-    async def lockers(self, names: Sequence[str], clients: int, /) -> list[Call]:
-        async def lock_and_unlock(client: kvorum.AsyncClient, name: str) -> None:
-            async with client.lock(name):
+    async def lockers(self, names: Sequence[str], /) -> list[Call]:
+        async def lock_and_unlock(name: str) -> None:
+            async with self._client.lock(name):
                 pass
 
-        pairs = zip(cycle(self._first_clients(clients)), names, strict=False)
-        return [partial(lock_and_unlock, client, name) for client, name in pairs]
+        return [partial(lock_and_unlock, name) for name in names]
 
     @asynccontextmanager
     async def watching(

@@ -24,9 +24,7 @@ CLIENT_ROWS = (
     Row("put-256", "put", 256, ""),
     Row("get-1", "get", 1, ""),
     Row("get-256", "get", 256, ""),
-    Row("lock-1", "lock", 1, ""),
     Row("lock-64", "lock", 64, ""),
-    Row("handoff-32", "lock/one/each", 32, ""),
     Row("watch-1", "watch/100/each", 1, ""),
 )
 OPTION_ROWS = tuple(

@@ -51,11 +51,8 @@ class Connection(Protocol):
     async def close(self) -> None:
         """Close the connection."""
 
-    async def lockers(self, names: Sequence[str], clients: int, /) -> "list[Call]":
-        """Return one function per lock in `names`. Each function acquires and releases its lock.
-
-        The functions are spread over `clients` clients.
-        """
+    async def lockers(self, names: Sequence[str], /) -> "list[Call]":
+        """Return one function per lock in `names`, which acquires and releases it."""
 
     def watching(
         self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
@@ -69,11 +66,10 @@ class Job:
 
     * put or get
     * fill: write each key once
-    * lock: each worker acquires and releases its own lock; lock/one: all share one lock
+    * lock: each worker acquires and releases its own lock
     * watch/COUNT: put to a key that has COUNT watches
 
-    The suffix /each gives every worker or watch its own client.
-
+    The suffix /each gives every watch its own client.
     """
 
     operation: str
@@ -194,11 +190,9 @@ async def run(connection: Connection, job: Job) -> Measurement:
 
 async def _calls_by_worker(connection: Connection, job: Job) -> list[Iterator[Call]]:
     """Return one iterator of calls per worker."""
-    kind, *parameters = job.operation.split("/")
-    clients = job.in_flight if "each" in parameters else 1
-    if kind == "lock":
-        names = [f"lock-{0 if 'one' in parameters else number}" for number in range(job.in_flight)]
-        return [repeat(locker) for locker in await connection.lockers(names, clients)]
+    if job.operation == "lock":
+        names = [f"lock-{number}" for number in range(job.in_flight)]
+        return [repeat(locker) for locker in await connection.lockers(names)]
     return [_calls(connection, job)] * job.in_flight
 
 

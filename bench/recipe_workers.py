@@ -12,6 +12,7 @@ ACCOUNTS = [f"/account{number}" for number in range(200)]
 KEY, SHARED, HELD = "/key", "/shared", "/held"
 VALUE = bytes(VALUE_BYTES)
 TIMEOUT_SECONDS = 60
+FENCE_TTL_SECONDS = 600
 
 
 class Kvorum:
@@ -20,6 +21,8 @@ class Kvorum:
     def __init__(self, endpoints: str, number: int) -> None:
         self._kv = kv = Client(endpoints, timeout=TIMEOUT_SECONDS)
         self._own, self._counter, self._jobs = f"/own{number}", kv.counter("n"), kv.queue("jobs")
+        self._fence = kv.lock(f"/fence{number}", ttl=FENCE_TTL_SECONDS)
+        self._fence.acquire()
         if number == 0:
             kv.put_many(dict.fromkeys([KEY, *ACCOUNTS], "0"))
             self._held = kv.lock(HELD)
@@ -30,6 +33,9 @@ class Kvorum:
 
     def put(self) -> None:
         self._kv.put(KEY, VALUE)
+
+    def fenced(self) -> None:
+        self._kv.put(KEY, VALUE, holding=self._fence)
 
     def lock(self, name: str = "") -> None:
         with self._kv.lock(name or self._own):

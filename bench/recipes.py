@@ -16,6 +16,7 @@ from bench.ratios import Comparison, Row, Settings
 from bench.recipe_workers import Kvorum, ZooKeeper, serve
 from tests.kit.cluster import free_ports, running_cluster
 
+BASELINE = "ZooKeeper"
 JAR = Path("/usr/share/java/zookeeper.jar")
 MAIN_CLASS = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 PROCESSES = 8
@@ -34,6 +35,7 @@ ROWS = tuple(
         "counter": [1, 8],
         "transfer": [1, 8],
         "queue": [4],
+        "fenced": [1],
     }.items()
     for count in counts
 )
@@ -98,8 +100,11 @@ async def measure(
                 await zookeeper.run(operation, PROCESSES, WARM_UP_ROUNDS * settings.seconds)
                 await kvorum.run(operation, PROCESSES, settings.seconds)
             for row in rows:
-                job = row.operation, row.in_flight, settings.seconds
-                sides = partial(kvorum.run, *job), "ZooKeeper", partial(zookeeper.run, *job)
+                load = row.in_flight, settings.seconds
+                baseline = BASELINE, partial(zookeeper.run, row.operation, *load)
+                if row.operation == "fenced":
+                    baseline = "plain put", partial(kvorum.run, "put", *load)
+                sides = partial(kvorum.run, row.operation, *load), *baseline
                 comparisons.append(await ratios.compare(row.name, *sides, settings.rounds))
                 log(ratios.row(comparisons[-1]))
     return comparisons
