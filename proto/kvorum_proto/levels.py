@@ -86,6 +86,8 @@ BOUNDS_MESSAGE_LEVEL: Final = 7
 """A stored OUT_OF_BOUNDS rejection names the key, its value and the bound."""
 BREAK_AUDIT_LEVEL: Final = 7
 """A revocation that breaks a lock names the holder's key, for the audit log."""
+CLAIM_CHAIN_LEVEL: Final = 7
+"""Over the storage quota, nodes accept a txn that claims the first free one of several jobs."""
 EXPIRING_KEYS_LEVEL: Final = 7
 """Keys with a TTL are indexed on disk, are exempt from ``leases_max``, and can outlive a user."""
 FENCED_COMMANDS_LEVEL: Final = 7

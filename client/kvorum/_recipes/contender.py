@@ -22,7 +22,7 @@ from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._types import Participant
-from kvorum_proto.command_pb2 import CommandBatch, PutResult, Range, RangeResult
+from kvorum_proto.command_pb2 import CommandBatch, PutResult, Range, RangeResult, Result
 
 T = TypeVar("T")
 
@@ -107,7 +107,7 @@ class Contender:
 
 
 class NotEmpty(Exception):
-    """`contend` found a key under one of its `unless` prefixes, and wrote nothing."""
+    """The txn of `contend` or `send_grant` wrote nothing, because another client came first."""
 
 
 async def contend(
@@ -123,9 +123,6 @@ async def contend(
 
     Raise `NotEmpty` or `Unavailable`. After a failure, the key does not remain.
     """
-    caller = leases.caller
-    table = await caller.table("txn", None)
-    group = table.group_of(prefix)
     lease = leases.new_id()
     batch = CommandBatch()
     txn = batch.submissions.add().txn
@@ -137,6 +134,19 @@ async def contend(
     grant.lease, grant.ttl_ms = lease, ttl_ms
     put = txn.success.add().put
     put.key, put.value, put.lease, put.sequential = prefix, value, lease, True
+    contender, _ = await send_grant(leases, prefix, batch, lease, ttl_ms)
+    return contender
+
+
+async def send_grant(
+    leases: LeaseKeeper, prefix: bytes, batch: CommandBatch, lease: int, ttl_ms: int
+) -> tuple[Contender, list[Result]]:
+    """Send a txn that ends with the grant of `lease` and a put under `prefix`, and keep the lease.
+
+    The failure branch may be another such txn. Also return the results that precede the grant.
+    """
+    caller = leases.caller
+    group = (await caller.table("txn", None)).group_of(prefix)
     loop = caller.connections.pump().loop
     since = leases.now()
     try:
@@ -151,8 +161,10 @@ async def contend(
                 f"object, because the registration request failed: {error}"
             ) from error
         raise
-    if not response.succeeded:
-        raise NotEmpty
+    while not response.succeeded:
+        if not response.results:
+            raise NotEmpty
+        response = response.results[0].txn
     *seen, _, written = response.results
     ended: asyncio.Future[str] = loop.create_future()
 
@@ -161,7 +173,7 @@ async def contend(
             ended.set_result(reason)
 
     kept_lease = leases.keep(group, lease, ttl=ttl_ms / 1000, since=since, ended=end)
-    return Contender(leases, written.put, [result.range for result in seen], kept_lease, ended)
+    return Contender(leases, written.put, [one.range for one in seen], kept_lease, ended), seen
 
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:

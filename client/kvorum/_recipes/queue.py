@@ -1,7 +1,8 @@
 """FIFO job queues with at-least-once delivery.
 
 Jobs and waiting consumers are both ordered by arrival, and the k-th consumer gets the k-th free
-job. Every consumer sees both lists, so consumers that arrive together claim different jobs.
+job. Every consumer sees both lists, so consumers that arrive together claim different jobs. A
+consumer that finds free jobs and no waiting consumer claims one without registering.
 
 A consumer claims a job with a txn that checks that the job is still free. After processing the job,
 the consumer deletes it with a txn that checks that the claim is still valid. If the consumer dies,
@@ -9,7 +10,7 @@ its lease expires and the job becomes free again, keeping its position and deliv
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import aclosing
 from types import TracebackType
 from typing import NamedTuple, Self
@@ -27,6 +28,7 @@ from kvorum._errors import (
     DeadlineExceeded,
     InvalidRequest,
     LeaseLost,
+    LimitExceeded,
     Locked,
     Unavailable,
     UnknownOutcome,
@@ -41,21 +43,21 @@ from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import (
     Delete,
     Field,
-    Get,
-    Increment,
-    Put,
     RecipeKey,
     Txn,
     as_bytes,
     as_ttl_ms,
+    prefix_end,
     write_txn,
 )
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.contender import Contender, contend, while_held
-from kvorum._recipes.mirror import mirrored, until_deleted
+from kvorum._recipes.contender import Contender, NotEmpty, contend, send_grant, while_held
+from kvorum._recipes.mirror import mirrored, read_state, until_deleted
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
-from kvorum._types import Bytes, Duration, Item
-from kvorum_proto.command_pb2 import CommandBatch, TxnResult
+from kvorum._types import Bytes, Duration
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.command_pb2 import CommandBatch, Result, TxnResult
+from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
 
 FOLLOWERS = 8
 """The number of waiting consumers that watch a queue for new jobs.
@@ -68,6 +70,10 @@ KEYS_READ = 32
 free job. If a search reaches the limit without finding a job, the `Queue` object raises its own
 limit by 50%.
 """
+CANDIDATES = 4
+"""The number of free jobs that a direct claim tries, because concurrent consumers compete."""
+FIRST_READ_SHARE = 0.1
+"""The share of the client's timeout after which a consumer stops reading and registers."""
 
 
 class Taken(NamedTuple):
@@ -103,20 +109,30 @@ class Keys:
         self.payload = prefix + b"payload/"
         self.deliveries = prefix + b"deliveries/"
 
+    def start_claim(self, txn: wire.Txn, job: bytes) -> None:
+        """Make `txn` require that `job` is free, count the delivery and read the payload."""
+        txn.compares.add(key=self.job + job, version=1)
+        txn.compares.add(key=self.held + job, version=0)
+        increment = txn.success.add().increment
+        increment.key, increment.by = self.deliveries + job, 1
+        txn.success.add().range.key = self.payload + job
 
-def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Choose the job that a waiting consumer should claim: the k-th consumer in a job queue gets
-    the k-th free job.
+    def taken(self, contender: Contender, token: int, results: Sequence[Result]) -> Taken:
+        """Decode the `results` of a successful claim."""
+        deliveries, payload = results[0].increment.value, results[1].range.items[0]
+        job = payload.key.removeprefix(self.payload)
+        # The claim is deleted last, so that watching consumers never see the job as free.
+        prefixes = self.job, self.payload, self.deliveries, self.held
+        completion = Completion(tuple(prefix + job for prefix in prefixes))
+        return Taken(contender, token, job, payload.value, deliveries, completion)
 
-    `consumer` is the consumer's key. `lines` lists the keys of all waiting consumers, jobs and
-    claims, as in the example.
 
-    Return `(job_id, ahead)`. `job_id` is `b""` if no job is left for this consumer. `ahead` lists
-    the keys of the consumers that have waited longer.
+def match(lines: Iterable[bytes], consumer: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the free jobs that are left for `consumer`, and the consumers ahead of it.
 
     >>> lines = b"consumer/3 consumer/5 consumer/7 held/1 job/1 job/2 job/4".split()
     >>> match(lines, b"consumer/5"), match(lines, b"consumer/7")
-    ((b'4', [b'consumer/3']), (b'', [b'consumer/3', b'consumer/5']))
+    (([b'4'], [b'consumer/3']), ([], [b'consumer/3', b'consumer/5']))
     """
     ahead, held, jobs = [], set(), []
     for key in sorted(lines):
@@ -128,7 +144,7 @@ def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
             held.add(token)
         elif token not in held:
             jobs.append(token)
-    return jobs[len(ahead)] if len(jobs) > len(ahead) else b"", ahead
+    return jobs[len(ahead) :], ahead
 
 
 @traced("queue.", "_queue._client.caller", __aenter__="queue.take")
@@ -287,6 +303,8 @@ class Queue:
         self._ttl_ms = as_ttl_ms(ttl)
         self._cancel_on_loss = cancel_on_loss
         self._keys_read = KEYS_READ
+        self._expects_free_job = True
+        """False while takes have to wait, when trying a direct claim would waste a read."""
 
     def __repr__(self) -> str:
         return f"<Queue {self._name!r}>"
@@ -401,11 +419,47 @@ class Queue:
             )
 
     async def _take(self, begin: Begin) -> Taken | None:
-        """Wait for a job in the queue, claim it and return it. While waiting, this client is
-        registered as a consumer under a new lease. Return None if that lease is lost first.
+        """Claim a job; call `begin` before waiting for one. Return None if the lease is lost."""
+        taken = await self._take_directly(begin) if self._expects_free_job else None
+        if taken is None:
+            self._expects_free_job = False
+            taken = await self._take_in_turn(begin)
+        if taken is not None and not taken.contender.is_held:  # another consumer may get the job
+            kept_lease = taken.contender.kept_lease
+            self._client.leases.revoke(kept_lease.group, kept_lease.lease)
+            return None
+        return taken
 
-        The callback `begin` is called if no job is available yet.
-        """
+    async def _take_directly(self, begin: Begin) -> Taken | None:
+        """Claim a free job with one read and one write. Return None if the caller must register."""
+        client, keys = self._client, self._keys
+        seconds = FIRST_READ_SHARE * client.caller.seconds(None)
+        try:
+            lines = await read_state(client, keys.lines, limit=self._keys_read, timeout=seconds)
+        except (Unavailable, DeadlineExceeded, Locked):
+            return None
+        jobs, waiting = match(lines, prefix_end(keys.consumer))
+        if waiting or not jobs:
+            return None
+        # A consumer that registers from now on is behind this one, so the claim ignores it.
+        batch, lease, txn = CommandBatch(), client.leases.new_id(), None
+        may_chain = client.caller.dispatcher.directory.level >= CLAIM_CHAIN_LEVEL
+        for job in jobs[: CANDIDATES if may_chain else 1]:
+            txn = batch.submissions.add().txn if txn is None else txn.failure.add().txn
+            keys.start_claim(txn, job)
+            txn.success.add(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=self._ttl_ms))
+            txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
+        try:
+            holder, results = await send_grant(client.leases, keys.held, batch, lease, self._ttl_ms)
+        except (NotEmpty, LimitExceeded):  # low txn limits may still admit a single claim
+            return None
+        except (DeadlineExceeded, Locked):
+            begin()
+            return None
+        return keys.taken(holder, holder.token, results)
+
+    async def _take_in_turn(self, begin: Begin) -> Taken | None:
+        """Register as a consumer, and wait for a job. Return None if the lease is lost first."""
         contender = await contend(self._client.leases, self._keys.consumer, ttl_ms=self._ttl_ms)
 
         async def wait() -> Taken | None:
@@ -425,31 +479,23 @@ class Queue:
             raise
         if taken is None:
             contender.lose()
-        elif not contender.is_held:  # the lease expired; another consumer may get the job
-            self._client.leases.revoke(contender.kept_lease.group, contender.kept_lease.lease)
-            return None
         return taken
 
     async def _wait(self, contender: Contender, begin: Begin) -> Taken | None:
-        """Wait until a job in this queue is available to this client, then claim and return the
-        job.
-
-        `contender` is this client's entry in the list of waiting consumers. Return None if that
-        entry is deleted first.
-
-        Call `begin()` whenever no job is available. The first such call starts the caller's
-        timeout, and later calls have no effect.
-        """
+        """Wait for the job of `contender`, and claim it. Return None if its key is deleted."""
+        is_first = True
         while True:
             keys_read = self._keys_read  # other tasks may increase it during the loop
             async with aclosing(
                 mirrored(self._client, self._keys.lines, limit=keys_read)
             ) as mirror:
                 async for lines in mirror:
-                    job, ahead = match(lines, contender.key)
-                    if job:
-                        taken = await self._claim(contender, job)
+                    jobs, ahead = match(lines, contender.key)
+                    is_first = is_first and bool(jobs) and not ahead
+                    if jobs:
+                        taken = await self._claim(contender, jobs[0])
                         if taken is not None:
+                            self._expects_free_job = is_first
                             return taken
                     elif len(lines) >= keys_read:  # there may be free jobs beyond the keys read
                         break
@@ -468,37 +514,17 @@ class Queue:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Atomically claim the job with the id `job` for this client, and return the job.
-
-        No other consumer then receives the job. `contender` is this client's entry in the list of
-        waiting consumers. Return None if the job is finished or already claimed, or if that entry
-        was deleted.
-        """
-        keys, lease = self._keys, contender.kept_lease.lease
-        answer = await self._client.txn(
-            when=[
-                Field("version", keys.job + job) == 1,
-                Field("version", keys.held + job) == 0,
-                Field("lease", contender.key) == lease,
-            ],
-            then=[
-                # Other consumers receive these changes as separate watch events, in this order. If
-                # the Delete came first, the next consumer would try to claim the same job.
-                Put(keys.held + job, b"", lease=lease),
-                Delete(contender.key),
-                Increment(keys.deliveries + job),
-                Get(keys.payload + job),
-            ],
-        )
-        if not answer.succeeded:
-            return None
-        *_, deliveries, payload = answer.results
-        assert isinstance(deliveries, int), "an increment returns an integer"
-        assert isinstance(payload, Item), "a job has a payload"
-        # The claim is deleted last, so that watching consumers never see the job as free.
-        prefixes = keys.job, keys.payload, keys.deliveries, keys.held
-        completion = Completion(tuple(prefix + job for prefix in prefixes))
-        return Taken(contender, answer.revision, job, payload.value, deliveries, completion)
+        """Replace the key of `contender` with a claim. Return None if that key or `job` is gone."""
+        keys, lease, batch = self._keys, contender.kept_lease.lease, CommandBatch()
+        txn = batch.submissions.add().txn
+        keys.start_claim(txn, job)
+        txn.compares.add(key=contender.key, lease=lease)
+        # Other consumers receive these changes as separate watch events, in this order. If the
+        # delete came first, the next consumer would try to claim the same job.
+        txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
+        txn.success.add().delete.key = contender.key
+        answer = await self._client.caller.command_on(keys.job, batch, TXN, None)
+        return keys.taken(contender, answer.revision, answer.results) if answer.succeeded else None
 
     async def _finish(self, taken: Taken) -> bool:
         """Delete a completed job from the queue, and return True. If this consumer has lost its

@@ -17,6 +17,7 @@ from kvorum_proto.command_pb2 import (
     Error,
     Operation,
     Submission,
+    Txn,
 )
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.versions.compaction import Cleaner
@@ -75,8 +76,17 @@ def needs_space(submission: Submission, is_quota_only: bool) -> bool:
         return bool(list(_growing(getattr(submission, command).part.writes)))
     if command != "txn":
         return command not in FREEING_COMMANDS
-    growing = list(_growing((*submission.txn.success, *submission.txn.failure)))
-    return bool(growing) and not (is_quota_only and _is_claim(growing))
+    branches = (list(_growing(branch)) for branch in _alternatives(submission.txn))
+    return any(growing and not (is_quota_only and _is_claim(growing)) for growing in branches)
+
+
+def _alternatives(txn: Txn) -> Iterator[Iterable[Operation]]:
+    """Yield the branches of an if-elif-else chain of txns, of which only one runs."""
+    yield txn.success
+    if len(txn.failure) == 1 and txn.failure[0].HasField("txn"):
+        yield from _alternatives(txn.failure[0].txn)
+    else:
+        yield txn.failure
 
 
 def _growing(operations: Iterable[Operation]) -> Iterator[Operation]:

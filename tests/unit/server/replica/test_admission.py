@@ -263,6 +263,10 @@ def test_exceeded_quota_admits_a_claim_in_any_order(
         admitted = admit(batch, (0,), MACHINE, "full", config=Config(), level=1, is_quota_only=True)
         assert codes(admitted) == expected
         assert codes(admit_batch(batch, disk_full="full")) == [DISK_FULL]
+    alternative = wire.Operation(txn=wire.Txn(success=operations))
+    batch = encoded(Submission(txn=wire.Txn(success=[GRANT, queue_put()], failure=[alternative])))
+    admitted = admit(batch, (0,), MACHINE, "full", config=Config(), level=1, is_quota_only=True)
+    assert codes(admitted) == expected
 
 
 def packed(config: Config, *sizes: int) -> list[int]:

@@ -1,0 +1,91 @@
+"""The writes that jobs and transactions cost, and the fairness of the direct claim of a job."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from kvorum import DeadlineExceeded
+from kvorum._recipes.contender import contend
+from kvorum._recipes.queue import CANDIDATES
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, quiet_cluster
+
+
+def run(program, **config):
+    """Run `program(kv, entries)`, where `entries()` counts the applied log entries."""
+
+    async def connect(process):
+        async with process.client() as kv:
+            await asyncio.sleep(5)  # a log entry sets a low level
+            await kv.put("session", "open")
+            await program(kv, lambda: setup.cluster.nodes[0].manager.replicas[1].applied[0])
+
+    with quiet_cluster(partitions=1, config=replace(QUIET_CONFIG, **config)) as setup:
+        setup.enter(connect).start()
+
+
+async def consume(queue, timeout=None):
+    async with queue.take(timeout=timeout) as job:
+        assert job.deliveries == 1
+        return int(job.value)
+
+
+def test_transfer_in_one_partition_costs_one_entry():
+    async def transfer(t):
+        for key in "ab":
+            await t.get(key)
+            t.put(key, "1")
+
+    async def program(kv, entries):
+        before = entries()
+        for _ in range(50):
+            await kv.run_transaction(transfer)
+        assert entries() - before == 50
+
+    run(program)
+
+
+@pytest.mark.parametrize("level", [6, 7])
+def test_free_job_is_taken_and_finished_with_two_entries(level):
+    async def program(kv, entries):
+        queue, costs = kv.queue("q"), []
+        with pytest.raises(DeadlineExceeded):
+            await consume(queue, timeout=0)
+        await queue.put_many(list("0123"))
+        for number in range(4):
+            before = entries()
+            assert await consume(queue) == number
+            costs.append(entries() - before)
+        assert costs == [3, 2, 2, 2], "only the first take after a wait registers"
+
+    run(program, initial_level=level)
+
+
+@pytest.mark.parametrize(
+    ("config", "direct"),
+    [({}, CANDIDATES), ({"initial_level": 6}, 1), ({"transaction_depth_max": 1}, 0)],
+)
+def test_concurrent_consumers_get_jobs_in_order_and_only_the_excess_registers(config, direct):
+    async def program(kv, _):
+        queue, count = kv.queue("q"), CANDIDATES + 3
+        *_, before = await queue.put_many(map(str, range(count)))
+        taken = await asyncio.gather(*(consume(queue, timeout=0) for _ in range(count)))
+        assert taken == list(range(count))
+        assert await kv.current_revision() - before == 3 * count - direct
+        assert await kv.leases() == ()
+
+    run(program, **config)
+
+
+def test_new_consumer_leaves_the_job_of_a_slow_waiting_consumer():
+    async def program(kv, _):
+        queue = kv.queue("q")
+        slow = await contend(queue._client.leases, queue._keys.consumer, ttl_ms=10_000)
+        await queue.put_many(["0", "1"])
+        assert await consume(queue) == 1
+        with pytest.raises(DeadlineExceeded):
+            await consume(kv.queue("q"), timeout=1)
+        await slow.leave()
+        assert await consume(queue) == 0
+
+    run(program)
