@@ -101,6 +101,8 @@ class NodeProcess:
 
     fork_server: ClassVar[ForkServer | None] = None
     """The fork server that speeds up startup. If None, each node starts a new interpreter."""
+    program = SERVER
+    """The module that the fork server runs."""
 
     def __init__(
         self, name: str, location: Location, directory: Path, arguments: Sequence[str]
@@ -123,7 +125,7 @@ class NodeProcess:
         if self.fork_server and not self._launcher:
             environment = self._environment()
             self._process = self.fork_server.of_release(self.modules).start(
-                SERVER, arguments, environment, output=self.log_path
+                self.program, arguments, environment, output=self.log_path
             )
             return
         command = [*self._launcher, sys.executable, "-m", "kvorum_server", *arguments]

@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import ssl
+from collections.abc import Sequence
 from pathlib import Path
 
 from kvorum import AsyncClient, KvorumError, NodeStatus
@@ -19,11 +20,14 @@ from tests.soak.apis import ETCD_TAG, TAG, USER
 from tests.soak.load import ACCOUNTS, DATA, DOCUMENTS
 from tests.soak.size import Size
 
+NODE_PROGRAM = "tests.soak.node"
+SESSION_SECONDS = 30
+
 # With the defaults, caches and histories grow for an hour or longer, which would hide a leak.
 # With these values, they reach their limits within a minute.
 OPTIONS = (
     *("--partitions", "2", "--etcd-tag", ETCD_TAG, "--log-format", "json"),
-    *("--history-age-ms", "30000", "--session-idle-ms", "30000"),
+    *("--history-age-ms", "30000", "--session-idle-ms", str(1000 * SESSION_SECONDS)),
     *("--request-id-retention-ms", "30000", "--transaction-outcome-retention-ms", "30000"),
     *("--state-hash-interval-ms", "30000", "--log-tail-entries", "200"),
     *("--log-retention-bytes", "2MiB"),
@@ -39,6 +43,8 @@ class SoakCluster(GuardedCluster):
         self._size = size
         self._node_options = (*OPTIONS, "--token-lifetime-ms", str(1000 * size.token_seconds))
         super().__init__(directory, options=self._node_options)
+        for node in self.nodes:
+            node.program = NODE_PROGRAM
         self._directory = directory
         self._survivor: NodeProcess | None = None
         self._backups = 0
@@ -121,6 +127,7 @@ class SoakCluster(GuardedCluster):
         others = ",".join(node.address for node in self.nodes if node is not lost)
         arguments = ["--join", others, *self._node_options]
         node = NodeProcess(lost.name, Location(lost.address), self._directory, arguments)
+        node.program = NODE_PROGRAM
         self.nodes[self.nodes.index(lost)] = node
         node.start(*self.flags(node.name))
 
@@ -132,6 +139,7 @@ class SoakCluster(GuardedCluster):
 
         await eventually(is_settled, f"{node.name} has been replaced")
         await self._caught_up(node)
+        await asyncio.sleep(self._size.settle_seconds)
 
     async def renew_certificates(self) -> None:
         """Give each running node a new certificate, and wait until the node presents it."""
@@ -169,6 +177,12 @@ class SoakCluster(GuardedCluster):
         for comparison in await self.admin.compare_states():
             require(not comparison.differs, f"the replicas differ: {comparison}")
 
+    async def expire_sessions(self) -> None:
+        """Wait until every unused session must have been deleted."""
+        for _ in range(SESSION_SECONDS // 2):
+            await asyncio.sleep(3)
+            await self.compare_replicas()  # Each log entry deletes a limited number of sessions.
+
     def logged_errors(self) -> list[str]:
         """Return the errors and unexpected output in the nodes' logs."""
         logs = [NodeLog(node.name, node.log_path, 0) for node in self.nodes]
@@ -194,15 +208,29 @@ def check_backup(items: dict[bytes, bytes], marker: bytes) -> None:
 
 
 def measure_process(pid: int) -> dict[str, float]:
-    """Return the memory and the open descriptors of a process, or nothing if it has exited."""
+    """Return the memory, descriptors and CPU time of a process, or nothing if it has exited."""
     try:
         lines = Path(f"/proc/{pid}/status").read_text().splitlines()
         fields = dict(line.split(":", 1) for line in lines)
         # Pages of mapped files are excluded, because the kernel evicts them for other programs.
         kibibytes = sum(int(fields[name].split()[0]) for name in ("RssAnon", "VmSwap"))
-        return {"memory": kibibytes << 10, "descriptors": len(os.listdir(f"/proc/{pid}/fd"))}
+        ticks = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+        return {
+            "memory": kibibytes << 10,
+            "descriptors": len(os.listdir(f"/proc/{pid}/fd")),
+            "CPU seconds": sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK"),
+        }
     except (OSError, KeyError):
         return {}
+
+
+def measure_descriptors(nodes: Sequence[int], fleet: int) -> dict[str, float]:
+    """Return the descriptors of the processes `nodes` minus those of `fleet`, if all are running.
+
+    The fleet's connections vary by hundreds, but cancel out while both of their ends are open.
+    """
+    clients, *servers = (measure_process(pid).get("descriptors", 0) for pid in (fleet, *nodes))
+    return {"descriptors": sum(servers) - clients} if clients and all(servers) else {}
 
 
 def _counts(status: NodeStatus) -> dict[str, float]:
@@ -210,6 +238,7 @@ def _counts(status: NodeStatus) -> dict[str, float]:
         "sessions": sum(group.sessions for group in status.groups),
         "leases": sum(group.leases for group in status.groups),
         "watches": status.watches,
+        "streams": status.client_streams,
     }
 
 

@@ -15,24 +15,27 @@ from tests.chaos.records import Record
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, forking_nodes, python_path
 from tests.simulator.checks.checkers import require
 from tests.soak.apis import USER
-from tests.soak.cluster import SoakCluster, measure_process
+from tests.soak.cluster import SoakCluster, measure_descriptors, measure_process
 from tests.soak.evidence import Note, Recorder, Sample, path_of
 from tests.soak.size import SIZES
+from tests.soak.verdict import REMAINING_SESSIONS, TRENDS_MINUTES_MIN
 
 SAMPLE_SECONDS = 3.0
 PROGRESS_SECONDS = 60.0
 
 # One node runs from the first restart to the end. The other two restart at the same offset in the
 # first and the last third, so their processes have the same age in both compared periods.
+# A process keeps the memory of its peak load, so each kind of failover precedes the first period.
 SCHEDULE: tuple[tuple[float, str, Callable[[SoakCluster], Awaitable[None]]], ...] = (
     (0.01, "rolling restart of all nodes", SoakCluster.restart_all),
-    (0.12, "backup", SoakCluster.back_up),
+    (0.06, "member replacement", SoakCluster.replace_member),
+    (0.08, "rolling restart of two nodes", SoakCluster.restart_two),
+    (0.14, "backup", SoakCluster.back_up),
     (0.35, "certificate renewal", SoakCluster.renew_certificates),
-    (0.40, "rolling restart of two nodes", SoakCluster.restart_two),
     (0.50, "member replacement", SoakCluster.replace_member),
     (0.60, "backup", SoakCluster.back_up),
-    (0.68, "rolling restart of two nodes", SoakCluster.restart_two),
-    (0.79, "backup", SoakCluster.back_up),
+    (0.08 + 2 / 3, "rolling restart of two nodes", SoakCluster.restart_two),
+    (0.14 + 2 / 3, "backup", SoakCluster.back_up),
     (1.00, "replica comparison", SoakCluster.compare_replicas),
 )
 """The operations, each with the fraction of the run at which it starts."""
@@ -52,6 +55,12 @@ async def soak(directory: Path, seconds: float, size: str) -> None:
                     _running("load", size, cluster, directory) as load,
                 ):
                     await _Run(cluster, load, fleet, recorder, directory, seconds).execute()
+                if seconds >= 60 * TRENDS_MINUTES_MIN:
+                    await cluster.expire_sessions()
+                for node in cluster.nodes:
+                    groups = (await cluster.admin.status(node.address)).groups
+                    count = sum(group.sessions for group in groups)
+                    recorder.add(Sample(time.monotonic_ns(), node.name, REMAINING_SESSIONS, count))
         except* Exception as errors:  # noqa: BLE001 - each one becomes a finding
             failures += (f"{type(error).__name__}: {error}" for error in errors.exceptions)
         finally:
@@ -122,6 +131,7 @@ class _Run:
         print(f"{minutes:3}:{seconds:02}  {text}", flush=True)
 
     async def execute(self) -> None:
+        started = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         async with asyncio.TaskGroup() as group:
             monitors = [group.create_task(self._sample()), group.create_task(self._show_progress())]
             for fraction, name, operation in SCHEDULE:
@@ -134,7 +144,7 @@ class _Run:
             for monitor in monitors:
                 monitor.cancel()
         end_ns = self._begin_ns + round(self._seconds * 1e9)
-        self._recorder.add(Note("run", "run", self._begin_ns, end_ns))
+        self._recorder.add(Note("run", "run", self._begin_ns, end_ns, started))
 
     async def _sample(self) -> None:
         while True:
@@ -142,8 +152,12 @@ class _Run:
             require(self._fleet.returncode is None, "the fleet exited unexpectedly; see fleet.log")
             measured = {
                 "client": measure_process(self._load.pid),
+                "fleet": measure_process(self._fleet.pid),
                 "machine": {"load average": os.getloadavg()[0]},
             }
+            if all(node.running for node in self._cluster.nodes):
+                pids = [node.pid for node in self._cluster.nodes]
+                measured["cluster"] = measure_descriptors(pids, self._fleet.pid)
             for node in list(self._cluster.nodes):
                 require(
                     node.running or self._is_disrupted or node not in self._cluster.nodes,

@@ -10,7 +10,7 @@ import pytest
 from tests.kit import programs
 from tests.soak.evidence import APIS, Evidence
 from tests.soak.run import SCHEDULE, soak
-from tests.soak.verdict import MEASURED, verdict_of
+from tests.soak.verdict import MEASURED, REMAINING_SESSIONS, verdict_of
 
 
 @pytest.mark.slow
@@ -22,4 +22,5 @@ async def test_short_run_completes_its_schedule_without_findings(tmp_path: Path)
     assert verdict_of(evidence).findings == []
     assert sum(note.kind == "disruption" for note in evidence.notes) == len(SCHEDULE)
     assert {APIS[record.client] for record in evidence.history if record.outcome} == set(APIS)
-    assert {sample.metric for sample in evidence.samples} >= {metric for _, metric in MEASURED}
+    metrics = {REMAINING_SESSIONS, "Python blocks", *(metric for _, metric in MEASURED)}
+    assert {sample.metric for sample in evidence.samples} >= metrics

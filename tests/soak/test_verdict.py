@@ -1,5 +1,7 @@
 """Each check of a soak run must accept healthy evidence and detect a defect in it."""
 
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,10 +12,19 @@ from tests.chaos.workload import prefix_of
 from tests.simulator.checks.checkers import Violation
 from tests.simulator.checks.operations import Found, Get, Item, Put, Written
 from tests.soak.__main__ import main
-from tests.soak.cluster import check_backup
+from tests.soak.cluster import check_backup, measure_descriptors
 from tests.soak.evidence import APIS, WORKLOADS, Event, Evidence, Note, Recorder, Sample
 from tests.soak.load import ACCOUNTS, DOCUMENTS
-from tests.soak.verdict import MEASURED, MIB, SECOND_NS, trends_of, verdict_of
+from tests.soak.verdict import (
+    MEASURED,
+    MIB,
+    NODES,
+    REMAINING_SESSIONS,
+    SECOND_NS,
+    timeline_of,
+    trends_of,
+    verdict_of,
+)
 
 KEY = prefix_of(0) + b"register/0"
 RUN = Note("run", "run", 0, 3600 * SECOND_NS)
@@ -40,6 +51,7 @@ def flat_hour(last_latency_ms: int = 10) -> Evidence:
         for at in range(0, RUN.end_ns, 60 * SECOND_NS)
         for process, metric in MEASURED
     ]
+    samples += [Sample(RUN.end_ns, node, REMAINING_SESSIONS, 0) for node in NODES]
     read, absent = Get(KEY), Found(1, ())
     history = [
         Record(client, at * SECOND_NS, at * SECOND_NS + latency * MILLISECOND_NS, read, absent)
@@ -48,6 +60,13 @@ def flat_hour(last_latency_ms: int = 10) -> Evidence:
         for client in range(len(APIS))
     ]
     return Evidence(history, [], samples, [RUN])
+
+
+def grow(evidence: Evidence, process: str, metric: str, per_hour: int) -> None:
+    for index, sample in enumerate(evidence.samples):
+        if (sample.process, sample.metric) == (process, metric):
+            growth = per_hour * sample.at_ns // RUN.end_ns
+            evidence.samples[index] = replace(sample, value=sample.value + growth)
 
 
 def test_healthy_evidence_has_no_findings() -> None:
@@ -99,18 +118,73 @@ def test_incomplete_run_idle_workload_and_violation_are_findings() -> None:
         ("client", "memory", 15 * MIB),
         ("n2", "disk", 40 * MIB),
         ("client", "descriptors", 15),
-        ("n3", "sessions", 15),
+        ("cluster", "descriptors", 15),
+        ("n3", "leases", 15),
     ],
 )
 def test_leak_is_detected(process: str, metric: str, growth_per_hour: int) -> None:
     evidence = flat_hour()
-    for index, sample in enumerate(evidence.samples):
-        if (sample.process, sample.metric) == (process, metric):
-            leaked = growth_per_hour * sample.at_ns / RUN.end_ns
-            evidence.samples[index] = replace(sample, value=sample.value + leaked)
+    grow(evidence, process, metric, growth_per_hour)
     (finding,) = trends_of(evidence, RUN).findings
     assert finding.startswith(f"{process} {metric}")
     assert "grew from" in finding
+
+
+def test_moved_watches_are_accepted_but_leaked_ones_are_detected() -> None:
+    evidence = flat_hour()
+    grow(evidence, "n1", "watches", 30)
+    grow(evidence, "n2", "watches", -30)
+    assert trends_of(evidence, RUN).findings == []
+    grow(evidence, "n2", "watches", 15)
+    (finding,) = trends_of(evidence, RUN).findings
+    assert finding.startswith("cluster watches grew")
+
+
+def test_one_session_that_never_expires_is_detected() -> None:
+    evidence = flat_hour()
+    grow(evidence, "n3", REMAINING_SESSIONS, 1)
+    assert trends_of(evidence, RUN).findings == ["n3 remaining sessions: 1"]
+    evidence.samples.pop()
+    assert trends_of(evidence, RUN).findings == ["n3 remaining sessions: not measured"]
+
+
+def test_descriptors_count_only_sockets_that_the_fleet_has_closed() -> None:
+    script = (
+        "import socket, sys\n"
+        "for line in sys.stdin: held = [socket.socket() for _ in range(int(line))]; print()"
+    )
+
+    def start() -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-uc", script]
+        return subprocess.Popen(command, 0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    with start() as first, start() as second, start() as fleet:
+
+        def measure(*sockets: int) -> float:
+            for process, count in zip((first, second, fleet), sockets, strict=True):
+                process.stdin.write(b"%d\n" % count)
+                process.stdout.readline()
+            return measure_descriptors([first.pid, second.pid], fleet.pid)["descriptors"]
+
+        idle = measure(0, 0, 0)
+        assert measure(10, 20, 30) == measure(50, 0, 50) == idle
+        assert measure(50, 0, 41) == idle + 9
+
+
+def test_report_attributes_errors_to_operations() -> None:
+    evidence = short_run()
+    evidence.notes.append(Note("disruption", "restart", 5, 6))
+    evidence.notes.extend(Note("error", "fleet", at, at, f"Unavailable: {at}") for at in (1, 5, 7))
+    report = verdict_of(evidence).report()
+    assert " 2 fleet: Unavailable (restart)\n" in report
+    assert " 1 fleet: Unavailable (unplanned)\n" in report
+
+
+def test_timeline_shows_medians_of_equal_periods() -> None:
+    evidence = flat_hour()
+    grow(evidence, "n1", "memory", 60 * MIB)
+    (row,) = (line for line in timeline_of(evidence, RUN) if line.startswith("n1 memory (MiB)"))
+    assert list(map(int, row.split()[3:])) == list(range(82, 140, 5))
 
 
 def test_long_run_without_measurements_fails() -> None:

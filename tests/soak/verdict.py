@@ -26,6 +26,7 @@ RECOVERY_NS = 10 * SECOND_NS
 During this time, partitions move back to their preferred leaders.
 """
 P99_SLICES_MAX = 5
+TIMELINE_COLUMNS = 12
 FINDINGS_PER_CHECK_MAX = 5
 
 
@@ -44,14 +45,19 @@ TOLERANCES = {
     "memory": Tolerance(0.10, 0, "MiB", MIB),
     "disk": Tolerance(0.25, 3 * MIB, "MiB", MIB),
     "descriptors": Tolerance(0, 8),
-    "sessions": Tolerance(0, 8),
     "leases": Tolerance(0, 8),
     "watches": Tolerance(0, 8),
     "p99": Tolerance(1.0, 5e6, "ms", 1e6),
 }
-NODE_METRICS = ("memory", "disk", "descriptors", "sessions", "leases", "watches")
+NODES = ("n1", "n2", "n3")
+REMAINING_SESSIONS = "remaining sessions"
+"""The sessions that outlast all clients by more than the idle timeout.
+
+Under load, the number depends on how many clients have just replaced an idle session.
+"""
 MEASURED = (
-    *((node, metric) for metric in NODE_METRICS for node in ("n1", "n2", "n3")),
+    *((node, metric) for metric in ("memory", "disk", "leases", "watches") for node in NODES),
+    ("cluster", "descriptors"),
     ("client", "memory"),
     ("client", "descriptors"),
 )
@@ -82,7 +88,8 @@ def verdict_of(evidence: Evidence) -> Verdict:
         f"history: {history.operations:,} operations on {history.generations:,} key sets",
         f"watches: {len(evidence.events):,} events on {len(APIS)} APIs",
         "rounds: " + ", ".join(f"{name} {counts[name]:,}" for name in WORKLOADS),
-        f"failed requests: {len(errors)}",
+        f"failed requests and closed connections: {len(errors)}",
+        *_error_counts(notes),
     ]
     checks = [
         (f"{note.subject}: {note.text}" for note in notes if note.kind == "violation"),
@@ -100,9 +107,29 @@ def verdict_of(evidence: Evidence) -> Verdict:
         summary.append(f"trends: not checked in runs shorter than {TRENDS_MINUTES_MIN} minutes")
     else:
         trends = trends_of(evidence, run)
-        summary += trends.summary
+        summary += [*trends.summary, "", *timeline_of(evidence, run)]
         findings += trends.findings
     return Verdict(summary, findings)
+
+
+def _error_counts(notes: Sequence[Note]) -> list[str]:
+    disruptions = [note for note in notes if note.kind == "disruption"]
+    counts = Counter(
+        (note.subject, note.text.partition(":")[0], _disruption_of(note, disruptions))
+        for note in notes
+        if note.kind == "error"
+    )
+    return [
+        f"{count:>7} {subject}: {error} ({disruption or 'unplanned'})"
+        for (subject, error, disruption), count in counts.most_common()
+    ]
+
+
+def _disruption_of(entry: Record | Note, disruptions: Sequence[Note]) -> str | None:
+    for one in reversed(disruptions):
+        if entry.begin_ns <= one.end_ns + RECOVERY_NS and one.begin_ns <= entry.end_ns:
+            return one.subject
+    return None
 
 
 # --- Watches ---
@@ -160,18 +187,20 @@ def trends_of(evidence: Evidence, run: Note) -> Verdict:
     disruptions = [note for note in evidence.notes if note.kind == "disruption"]
 
     def is_undisturbed(entry: Record | Note) -> bool:
-        return not any(
-            entry.begin_ns <= one.end_ns + RECOVERY_NS and one.begin_ns <= entry.end_ns
-            for one in disruptions
-        )
+        return _disruption_of(entry, disruptions) is None
 
     values = {key: [_median(evidence, *key, period) for period in periods] for key in MEASURED}
+    # A restart moves watches to other nodes permanently.
+    watches = zip(*(values.pop((node, "watches")) for node in NODES), strict=True)
+    values["cluster", "watches"] = [None if None in counts else sum(counts) for counts in watches]
     for client, api in enumerate(APIS):
         calls = [one for one in evidence.history if one.client == client and is_undisturbed(one)]
         values[api, "p99"] = [_p99(calls, period) for period in periods]
     verdict = _compare(values)
-    load = [_median(evidence, "machine", "load average", period) or 0 for period in periods]
-    verdict.summary.append(f"{'machine load average':<24}{load[0]:>12.1f}{load[1]:>12.1f}")
+    remaining = {s.process: s.value for s in evidence.samples if s.metric == REMAINING_SESSIONS}
+    for node in NODES:
+        line = f"{node} {REMAINING_SESSIONS}: {remaining.get(node, 'not measured')}"
+        (verdict.summary if remaining.get(node) == 0 else verdict.findings).append(line)
     errors = [note for note in evidence.notes if note.kind == "error" and is_undisturbed(note)]
     verdict.findings.extend(
         f"{note.subject} failed after {(note.end_ns - run.begin_ns) // SECOND_NS} s, outside the "
@@ -179,6 +208,27 @@ def trends_of(evidence: Evidence, run: Note) -> Verdict:
         for note in errors[:FINDINGS_PER_CHECK_MAX]
     )
     return verdict
+
+
+def timeline_of(evidence: Evidence, run: Note) -> Iterator[str]:
+    """Yield the times of the operations, and the medians of every metric in equal periods."""
+
+    def minute(at_ns: int) -> str:
+        return f"{(at_ns - run.begin_ns) / SECOND_NS / 60:.1f}"
+
+    yield f"timeline from {run.text}"
+    for note in evidence.notes:
+        if note.kind == "disruption":
+            yield f"minute {minute(note.begin_ns)} to {minute(note.end_ns)}: {note.subject}"
+    step = (run.end_ns - run.begin_ns) // TIMELINE_COLUMNS
+    periods = list(pairwise(range(run.begin_ns, run.end_ns + 1, step)))
+    yield f"{'until minute':<24}" + "".join(f"{minute(end):>8}" for _, end in periods)
+    for metric, process in sorted({(one.metric, one.process) for one in evidence.samples}):
+        unit, size = (" (MiB)", MIB) if metric in ("allocated", "disk", "memory") else ("", 1)
+        values = [_median(evidence, process, metric, period) for period in periods]
+        cells = ("-" if value is None else f"{round(value / size, 1):.7g}" for value in values)
+        if metric != REMAINING_SESSIONS:
+            yield f"{process} {metric}{unit}".ljust(24) + "".join(f" {one:>7}" for one in cells)
 
 
 def _compare(values: dict[tuple[str, str], list[float | None]]) -> Verdict:
