@@ -21,7 +21,7 @@ from kvorum._blocking import (
     BlockingEvent,
     attribute,
     blocking,
-    plain,
+    factory,
 )
 from kvorum._core.results import TXN
 from kvorum._errors import (
@@ -568,5 +568,5 @@ class BlockingQueue(Blocking[Queue]):
 
     put = blocking(Queue.put)
     put_many = blocking(Queue.put_many)
-    take = plain(Queue.take, BlockingJob)
+    take = factory(Queue.take, BlockingJob)
     size = blocking(Queue.size)
