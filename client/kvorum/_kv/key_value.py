@@ -696,7 +696,7 @@ class KeyValue:
     ) -> int:
         """Count the keys in a range. Without arguments, count all keys.
 
-        Each partition counts at its own revision. Counting costs a node about 3 µs per key,
+        Each partition counts at its own revision. Counting takes time for each key, and is
         interleaved with other work. Once a node has counted all keys of a partition, it keeps that
         total up to date and does not need to count them again.
 
