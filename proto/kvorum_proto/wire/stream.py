@@ -41,6 +41,8 @@ TLS_SECONDS_MAX = 15.0
 """The timeout of a TLS handshake, which may wait behind those of all other clients."""
 NEXT_ADDRESS_SECONDS = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried in parallel."""
+RECEIVE_BYTES = 96 << 10
+"""The buffer of one ``recv``. glibc would map and unmap asyncio's 256 KiB for every message."""
 UNREAD_BYTES_MAX = 1 << 20
 UNSENT_BYTES_MAX = 1 << 20
 LEAVE_SECONDS_MAX = 1.0
@@ -260,6 +262,8 @@ class Stream(asyncio.Protocol):
         """Configure the write buffer and TCP keepalive."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=UNSENT_BYTES_MAX)
+        if hasattr(transport, "max_size"):  # only asyncio's plain TCP transport
+            transport.max_size = RECEIVE_BYTES
         _keep_alive(transport.get_extra_info("socket"), self._unacknowledged_ms_max)
 
     def data_received(self, data: bytes) -> None:
