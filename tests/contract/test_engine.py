@@ -214,11 +214,11 @@ def test_spaces_lists_only_nonempty_spaces(engine: Engine) -> None:
 
 
 def test_stats_grow_with_data_and_idle_pressure_is_below_one(engine: Engine) -> None:
+    assert 0 <= engine.pressure() < 1
     before = engine.stats()
     engine.write({key(1, str(number)): bytes(1000) for number in range(1000)})
     after = engine.stats()
     assert after.memory_bytes + after.disk_bytes > before.memory_bytes + before.disk_bytes
-    assert 0 <= before.pressure < 1
 
 
 class Model:

@@ -122,6 +122,7 @@ class ConsensusCore:
         self.voter = Voter(self, elections)
         self.replica = replica
         self.config = config
+        self._step_ms_max = config.election_timeout_ms
         self.randomness = randomness
         self.log = Log(
             start=log_start,
@@ -170,7 +171,7 @@ class ConsensusCore:
         assert now >= self.now_ms, "the caller's clock went backwards"
         if isinstance(self.state, Leader):
             # Cap the step, so that a paused leader extends leases instead of expiring them.
-            self.state.log_time += min(now - self.now_ms, self.config.election_timeout_ms)
+            self.state.log_time += min(now - self.now_ms, self._step_ms_max)
         self.now_ms = now
 
     def tick(self) -> bool:

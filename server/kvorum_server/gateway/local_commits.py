@@ -35,7 +35,8 @@ class LocalCommits:
             return
         if commit > self._reported.get(group, (0, 0))[0]:
             self._reported[group] = (commit, term)
-            self._post(CommitReported(group, term, commit, is_awaited=False))
+            if commit > replica.consensus.commit:
+                self._post(CommitReported(group, term, commit, is_awaited=False))
         for _ in range(POLLS_MAX):
             if replica.consensus.commit >= commit or replica.consensus.log.term_of(commit) == term:
                 self._receives_late.discard(group)

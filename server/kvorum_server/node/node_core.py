@@ -390,7 +390,7 @@ class NodeCore:
                 self._sent_log_end = self.wal.durable_end
                 self.peers.send_log_end()
         self.sessions.refresh_overload(
-            engine_is_behind=self.engine.stats().pressure >= 1,
+            engine_is_behind=self.engine.pressure() >= 1,
             watch_bytes=self.watches.waiting_bytes(),
         )
         self.log_writer.tick(now)

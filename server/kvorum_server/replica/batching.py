@@ -11,7 +11,6 @@ to handle it.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
@@ -84,17 +83,22 @@ class Batch:
         return b"".join([prefix, *self.encoded])
 
 
-@dataclass(slots=True)
 class Admitted:
-    """The result of validating a batch of client commands. It holds the accepted commands, which
-    will be appended to the Raft log, and an encoded error for each rejected one.
-    """
+    """The accepted commands of a client's batch, and an encoded error for each rejected one."""
 
-    submissions: list[Submission]
-    ids: list[int]
-    encoded: bytes
-    rejected_ids: list[int] = field(default_factory=list)
-    rejections: list[bytes] = field(default_factory=list)
+    def __init__(
+        self,
+        submissions: list[Submission],
+        ids: list[int],
+        encoded: bytes,
+        rejected_ids: list[int] | None = None,
+        rejections: list[bytes] | None = None,
+    ) -> None:
+        self.submissions = submissions
+        self.ids = ids
+        self.encoded = encoded
+        self.rejected_ids = rejected_ids or []
+        self.rejections = rejections or []
 
 
 def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:

@@ -9,7 +9,6 @@ Every request gets exactly one reply, unless the node fails.
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
@@ -69,14 +68,12 @@ node (see ``multigroup/group_requests.py``).
 """
 
 
-@dataclass(slots=True)
 class Pending:
-    """A log entry that this leader has appended but not yet applied, and the clients that wait for
-    its results.
-    """
+    """An entry that this leader has appended but not yet applied."""
 
-    term: int
-    batch: Batch
+    def __init__(self, term: int, batch: Batch) -> None:
+        self.term = term
+        self.batch = batch
 
 
 class Requests:

@@ -26,14 +26,10 @@ version under this prefix.
 
 @dataclass(frozen=True, slots=True)
 class EngineStats:
-    """The engine's disk and memory use, and its backlog of flushes and compactions.
-
-    ``pressure`` is the backlog on a scale from 0 to 1. The node rejects writes at 1.
-    """
+    """The engine's disk and memory use."""
 
     disk_bytes: int
     memory_bytes: int
-    pressure: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,9 +149,11 @@ class Engine(Protocol):
         ...
 
     def stats(self) -> EngineStats:
-        """Return the storage engine's disk use, memory use and backlog of flushes and compactions.
-        This is cheap enough to call on every timer tick.
-        """
+        """Return the disk and memory use."""
+        ...
+
+    def pressure(self) -> float:
+        """Return the backlog of flushes and compactions, from 0 to 1. Writes are rejected at 1."""
         ...
 
     def data_size(self) -> DataSize:

@@ -141,10 +141,12 @@ class MemoryEngine:
         return sorted({int.from_bytes(key[:SPACE_BYTES], "big") for key in self._keys})
 
     def stats(self) -> EngineStats:
-        """Return the in-memory storage engine's statistics. Memory use is the total size of all
-        keys and values. Disk use and the compaction backlog are always zero.
-        """
-        return EngineStats(disk_bytes=0, memory_bytes=self._bytes, pressure=0.0)
+        """Return the total size of all keys and values as the memory use."""
+        return EngineStats(disk_bytes=0, memory_bytes=self._bytes)
+
+    def pressure(self) -> float:
+        """Return 0, because this engine has no background work."""
+        return 0.0
 
     def data_size(self) -> DataSize:
         """Return the total size of all keys and values in this in-memory storage engine."""

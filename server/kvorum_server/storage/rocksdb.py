@@ -319,21 +319,22 @@ class RocksEngine:
         return spaces
 
     def stats(self) -> EngineStats:
-        """Return disk use, memory use and the backlog of flushes and compactions."""
+        """Return the disk and memory use."""
         number = self._database.property_int_value
-        immutable = number("rocksdb.num-immutable-mem-table") or 0
-        level_0 = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
-        if self._space.is_paused:
-            level_0 = 0  # compaction is waiting for space; do not block writes that free some
         return EngineStats(
             disk_bytes=number("rocksdb.total-sst-files-size") or 0,
             memory_bytes=(number("rocksdb.size-all-mem-tables") or 0)
             + (number("rocksdb.block-cache-usage") or 0)
             + (number("rocksdb.estimate-table-readers-mem") or 0),
-            pressure=min(
-                1.0, max(immutable / IMMUTABLE_MEMTABLES_MAX, level_0 / LEVEL_0_FILES_MAX)
-            ),
         )
+
+    def pressure(self) -> float:
+        """See ``Engine``."""
+        immutable = self._database.property_int_value("rocksdb.num-immutable-mem-table") or 0
+        level_0 = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
+        if self._space.is_paused:
+            level_0 = 0  # compaction is waiting for space; do not block writes that free some
+        return min(1.0, max(immutable / IMMUTABLE_MEMTABLES_MAX, level_0 / LEVEL_0_FILES_MAX))
 
     def data_size(self) -> DataSize:
         """Return the size of the current database files, and of the rows that await a flush."""

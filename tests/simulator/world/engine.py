@@ -238,7 +238,7 @@ class SimulatedEngine(MemoryEngine):
     def stats(self) -> EngineStats:
         """See ``Engine``."""
         disk_bytes = 0 if self._disk is None else self._disk.engine_bytes
-        return EngineStats(disk_bytes=disk_bytes, memory_bytes=self._bytes, pressure=0.0)
+        return EngineStats(disk_bytes=disk_bytes, memory_bytes=self._bytes)
 
     def usable_bytes(self, free_bytes: int) -> int:
         """See ``Engine``."""

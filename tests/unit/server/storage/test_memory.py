@@ -39,7 +39,7 @@ def test_stats_count_the_bytes_of_keys_and_values(engine: MemoryEngine) -> None:
     assert engine.stats().memory_bytes == 6
     engine.write({b"a": b"longer", b"b": None})
     assert engine.stats().memory_bytes == len(b"alongerc3")
-    assert (engine.stats().disk_bytes, engine.stats().pressure) == (0, 0)
+    assert (engine.stats().disk_bytes, engine.pressure()) == (0, 0)
 
 
 @pytest.mark.parametrize("seed", range(5))
