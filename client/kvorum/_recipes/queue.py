@@ -497,14 +497,17 @@ class Queue:
                         if taken is not None:
                             self._expects_free_job = is_first
                             return taken
-                    elif len(lines) >= keys_read:  # there may be free jobs beyond the keys read
+                    # Events cannot reveal the jobs beyond the keys read, so read again.
+                    if len(lines) >= keys_read and (not jobs or contender.key in lines):
                         break
-                    else:
+                    if not jobs:
                         begin()
                         if len(ahead) >= FOLLOWERS:
                             break
                     if contender.key not in lines:
                         return None
+            if jobs:  # another consumer was faster
+                continue
             if len(lines) >= keys_read:
                 self._keys_read = max(self._keys_read, keys_read + keys_read // 2)
             else:
