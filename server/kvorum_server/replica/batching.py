@@ -21,6 +21,7 @@ from kvorum_proto.command_pb2 import (
     MALFORMED,
     UNAVAILABLE,
     CommandBatch,
+    Compare,
     DeleteRange,
     Error,
     ErrorCode,
@@ -424,7 +425,7 @@ class Batcher:
         """Estimate the maximum number of keys that `txn` touches, counting both branches."""
         compares, operations = txn.compares[:], txn.success[:] + txn.failure[:]
         weight = 1 + len(compares) + len(operations)
-        touched = sum(self._range_weight for compare in compares if compare.range_end)
+        touched = sum(self._range_weight for compare in compares if _may_scan_range(compare))
         for operation in operations:
             match operation.WhichOneof("operation"):
                 case "txn":
@@ -451,3 +452,12 @@ class Batcher:
         batches, self.batches = self.batches, []
         self.commands = self.size = 0
         return batches
+
+
+def _may_scan_range(compare: Compare) -> bool:
+    """Return whether `compare` may read many keys. A test for an empty range stops at the first."""
+    return bool(compare.range_end) and not (
+        compare.relation == Compare.EQUAL
+        and compare.HasField("create_revision")
+        and compare.create_revision == 0
+    )

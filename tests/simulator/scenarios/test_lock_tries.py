@@ -72,3 +72,14 @@ def test_record_of_failed_tries_is_bounded():
         assert 0 < len(kv._recipes.failed_tries) <= FAILED_TRIES_MAX
 
     run_client(program, partitions=1)
+
+
+def test_concurrent_tries_of_free_locks_share_an_entry():
+    async def program(kv):
+        await kv.put("session", "open")
+        locks, before = [kv.lock(str(name)) for name in range(50)], commit_index(kv)
+        assert all(await asyncio.gather(*(lock.try_acquire() for lock in locks)))
+        assert commit_index(kv) == before + 1
+        await asyncio.gather(*(lock.release() for lock in locks))
+
+    run_client(program, partitions=1)
