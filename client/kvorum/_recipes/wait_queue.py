@@ -114,8 +114,11 @@ class WaitQueue:
 
     async def is_full(self, timeout: Duration | None) -> bool:
         """Return whether a new contender would have to wait."""
-        queries = [Query(range=read) for read in self._newest(self._capacity)]
-        return len(self._ahead(await self._read(queries, timeout))) >= self._capacity
+        if self._capacity > 1:  # the holders may exceed one page
+            count = await self._client.count(prefix=RecipeKey(self._behind[0]), timeout=timeout)
+            return count >= self._capacity
+        queries = [Query(range=read) for read in self._newest(1)]
+        return any(page.items for page in await self._read(queries, timeout))
 
     async def _read(self, queries: list[Query], timeout: Duration | None) -> list[ScanResult]:
         caller = self._client.caller

@@ -1,11 +1,12 @@
 """Non-blocking acquisitions."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from kvorum._recipes.wait_queue import FAILED_TRIES_MAX
-from tests.simulator.scenarios.process_cluster import run_client
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 
 KINDS = {
     "lock": lambda kv: (kv.lock("a"), kv.lock("a")),
@@ -83,3 +84,15 @@ def test_concurrent_tries_of_free_locks_share_an_entry():
         await asyncio.gather(*(lock.release() for lock in locks))
 
     run_client(program, partitions=1)
+
+
+def test_full_semaphore_with_more_holders_than_one_page_is_locked():
+    async def program(process):
+        async with process.client() as kv:
+            pool = kv.semaphore("a", permits=3)
+            async with pool.permit(), pool.permit():
+                assert not await pool.permit().locked()
+                async with pool.permit():
+                    assert await pool.permit().locked()
+
+    run_processes(program, config=replace(QUIET_CONFIG, scan_page_keys_max=2))
