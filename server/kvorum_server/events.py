@@ -154,7 +154,7 @@ class Abandoned:
     ids: frozenset[int]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class CommitReported:
     """A replica in `term` has responded to a forwarded request with its `commit` index."""
 
@@ -163,6 +163,12 @@ class CommitReported:
     commit: int
     is_awaited: bool
     """Whether a read waits for these entries to be applied."""
+
+    def __init__(self, group: GroupId, term: int, commit: int, is_awaited: bool) -> None:
+        self.group = group
+        self.term = term
+        self.commit = commit
+        self.is_awaited = is_awaited
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from kvorum_server.config import MIB, Config
 from kvorum_server.events import (
     Appended,
     Bootstrapped,
+    CommitReported,
     Effects,
     Event,
     Flushed,
@@ -225,11 +226,11 @@ class NodeCore:
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Queue an input for the node's replicas, such as a peer message or a client request. Also
-        schedule :meth:`turn`, which processes the queue.
-        """
+        """Queue an input for the next :meth:`turn`, and schedule that."""
         self._inbox.append(event)
-        self._turn_soon()
+        # Such a report only has to precede later events. A turn per forwarded write is expensive.
+        if not isinstance(event, CommitReported) or event.is_awaited:
+            self._turn_soon()
 
     def _turn_soon(self) -> None:
         if not self._turn_is_due:
