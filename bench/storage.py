@@ -1,7 +1,7 @@
 """Measure what it costs to store and replicate incompressible 8 KiB values in one partition.
 
 1. Load one node: disk use, bytes written and CPU time.
-2. Add a second member: CPU time.
+2. Add a second member, and save a backup: elapsed and CPU time.
 3. Add a third. Restart with slow reads, and get uncached keys: the leader's longest pause.
 4. Stop a follower, write as much data again, and start it: the data that it receives.
 
@@ -56,8 +56,9 @@ async def _round(directory: Path, keys: int, baseline: Path | None) -> dict[str,
     cluster.nodes[0].modules = baseline
     try:
         found = await _load(cluster, keys)
-        found["CPU seconds of adding a member, both nodes"] = await _add_member(cluster)
+        found |= await _add_member(cluster)
         if not baseline:
+            found |= await _back_up(cluster, directory / "backup")
             await _add_member(cluster)
             found |= await _get_cold_keys(cluster, keys)
             found |= await _miss_writes(cluster, keys)
@@ -82,8 +83,15 @@ async def _load(cluster: Cluster, keys: int) -> dict[str, float]:
     }
 
 
-async def _add_member(cluster: Cluster) -> float:
-    """Add a voter, and return the CPU seconds that all nodes spent on it."""
+async def _back_up(cluster: Cluster, path: Path) -> dict[str, float]:
+    async with cluster.client(timeout=TIMEOUT_SECONDS) as kv:
+        started = time.monotonic()
+        with path.open("wb") as file:
+            await kv.backup(file)
+        return {"seconds of a backup": time.monotonic() - started}
+
+
+async def _add_member(cluster: Cluster) -> dict[str, float]:
     first, (location,) = cluster.nodes[0], loopback(1)
     arguments = ["--join", first.address, *OPTIONS]
     node = NodeProcess(f"n{len(cluster.nodes) + 1}", location, first.data.parent, arguments)
@@ -94,6 +102,7 @@ async def _add_member(cluster: Cluster) -> float:
         while await cluster.status(node) is None:
             assert node.running, node.log
         before = sum(cpu_seconds(one.pid) for one in cluster.nodes)
+        started = time.monotonic()
         await kv.add_member(node.name, node.address)
         while True:
             membership = await kv.membership()
@@ -102,8 +111,13 @@ async def _add_member(cluster: Cluster) -> float:
                 break
             assert all(one.running for one in cluster.nodes), "a node has exited"
             await asyncio.sleep(POLL_SECONDS)
+        seconds = time.monotonic() - started
     await _wait_until_quiet(cluster)
-    return sum(cpu_seconds(one.pid) for one in cluster.nodes) - before
+    cpu = sum(cpu_seconds(one.pid) for one in cluster.nodes) - before
+    return {
+        "seconds of adding a member": seconds,
+        "CPU seconds of adding a member, both nodes": cpu,
+    }
 
 
 async def _get_cold_keys(cluster: Cluster, keys: int) -> dict[str, float]:
