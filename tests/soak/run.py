@@ -65,6 +65,9 @@ async def soak(directory: Path, seconds: float, size: str) -> None:
             failures += (f"{type(error).__name__}: {error}" for error in errors.exceptions)
         finally:
             cluster.end()
+        for log in directory.glob("*.log"):
+            if count := log.read_bytes().count(b"Task exception was never retrieved"):
+                failures.append(f"{log.name} reports {count} unhandled task exceptions")
         now = time.monotonic_ns()
         for text in (*failures, *cluster.logged_errors()):
             recorder.add(Note("violation", "cluster", now, now, text))

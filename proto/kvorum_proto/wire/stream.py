@@ -541,8 +541,21 @@ async def _reach(
     on_connect()
     # The long timeout is for a busy node. The kernel detects a dead machine earlier.
     _keep_alive(connection, UNACKNOWLEDGED_MS_MAX)
+    if not isinstance(loop, asyncio.BaseEventLoop):
+        connection = _UvloopSocket(fileno=connection.detach())
     async with stepped_timeout(TLS_SECONDS_MAX):
         return await loop.create_connection(make, sock=connection, **security)
+
+
+class _UvloopSocket(socket.socket):
+    """A socket that only uvloop closes.
+
+    After an early reset, uvloop closes the descriptor but leaves it in the socket object. The usual
+    finalizer would then close whichever file has reused that number.
+    """
+
+    def __del__(self) -> None:
+        self.detach()
 
 
 def _keep_alive(connection: socket.socket, unacknowledged_ms_max: int) -> None:
