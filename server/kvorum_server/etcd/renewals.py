@@ -79,28 +79,17 @@ async def _renew_together(context: Context, renewals: list[Renewal]) -> list[int
     """Return the TTLs of all leases, or none if one stream's lease may be delaying the others."""
     if len(renewals) == 1:
         return await _renew(context, renewals[0].leases)
-    loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
-    timer: asyncio.TimerHandle
-
-    def check() -> None:
-        nonlocal timer
-        # During a sweep, the leader responds only if it can predict the result of every lease.
-        if context.keyspace.may_be_sweeping:
-            limit.reschedule(0)
-        else:
-            timer = loop.call_later(SPLIT_SECONDS, check)
-
-    ttls_ms: list[int] = []
-    timer = loop.call_later(SPLIT_SECONDS, check)
+    task = asyncio.create_task(_renew(context, [lease for one in renewals for lease in one.leases]))
     try:
-        async with limit:
-            ttls_ms = await _renew(context, [lease for one in renewals for lease in one.leases])
-    except TimeoutError:
-        if not limit.expired():
-            raise
+        while True:
+            await asyncio.wait([task], timeout=SPLIT_SECONDS)
+            if task.done():
+                return task.result()
+            # During a sweep, the leader responds only if it can predict the result of every lease.
+            if context.keyspace.may_be_sweeping:
+                return []
     finally:
-        timer.cancel()
-    return ttls_ms
+        task.cancel()
 
 
 async def _renew(context: Context, leases: list[int]) -> list[int]:
