@@ -1,7 +1,7 @@
 """The connection to etcd: aetcd, with the lock recipe of etcd's Go client.
 
 aetcd's own lock grants a lease per attempt and is not fair, so it would understate what etcd can
-do. The Go recipe uses one lease per client, one key per attempt, and a watch on the preceding key.
+do. The Go recipe uses one lease per client and one key per attempt. Only free locks are measured.
 
 aetcd is untyped and not installed for the tests, so it is imported when a client connects.
 """

@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
+from bench.load import cpu_seconds
 from kvorum import AsyncClient, KvorumError, NodeStatus
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock
 from tests.chaos.node_logs import NodeLog
@@ -214,11 +215,10 @@ def measure_process(pid: int) -> dict[str, float]:
         fields = dict(line.split(":", 1) for line in lines)
         # Pages of mapped files are excluded, because the kernel evicts them for other programs.
         kibibytes = sum(int(fields[name].split()[0]) for name in ("RssAnon", "VmSwap"))
-        ticks = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
         return {
             "memory": kibibytes << 10,
             "descriptors": len(os.listdir(f"/proc/{pid}/fd")),
-            "CPU seconds": sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK"),
+            "CPU seconds": cpu_seconds(pid),
         }
     except (OSError, KeyError):
         return {}

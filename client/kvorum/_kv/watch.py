@@ -94,8 +94,8 @@ class Watch:
         self._start_revisions: dict[int, int] = {}
         """Maps each Raft group to the revision at which this watch started in that group."""
         self.checks_silence = False
-        """Whether an idle watch moves to another node if its node lags behind the leader. Locks and
-        queues enable this, so that a waiting client is woken promptly.
+        """Whether a recipe waits for this watch. It then leaves a lagging node, and prefers the
+        leader during frequent waits.
         """
         self._staleness_ms_max: int | None = None
         """If set, any replica within this bound may supply the start revision and its items."""
