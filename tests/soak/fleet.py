@@ -6,6 +6,7 @@ It has the same command line as ``load.py``.
 import asyncio
 import contextlib
 import gc
+import logging
 import resource
 import subprocess
 import sys
@@ -80,7 +81,7 @@ class Fleet(Workloads):
 
     async def _serve(self, number: int) -> None:
         """Run a client that writes its own key, and may hold a lock throughout."""
-        size, key, begin = self._size, f"{DATA}client/{number}", time.monotonic_ns()
+        size, key = self._size, f"{DATA}client/{number}"
         kv, acknowledged = self._client(number), -1
 
         async def write(count: int) -> None:
@@ -91,18 +92,25 @@ class Fleet(Workloads):
             require(acknowledged <= found < count, f"{key} held {found}, not {acknowledged}")
             acknowledged = count
 
-        try:
-            async with contextlib.AsyncExitStack() as stack:
-                async with self._starting:
-                    await stack.enter_async_context(kv)
-                    await kv.put(key, str(acknowledged))
-                    if number < size.locks:
-                        lock = kv.lock(f"{DATA}lock/{number}", ttl=size.lock_seconds)
-                        await stack.enter_async_context(lock)
-                self._started.release()
-                await self._repeat("fleet", 1 / size.client_seconds, write)
-        except kvorum.LockLost as error:
-            self._recorder.add(Note("violation", "fleet", begin, time.monotonic_ns(), str(error)))
+        async with contextlib.AsyncExitStack() as stack:
+            async with self._starting:
+                await stack.enter_async_context(kv)
+                await kv.put(key, str(acknowledged))
+                tasks = await stack.enter_async_context(asyncio.TaskGroup())
+                if number < size.locks:
+                    tasks.create_task(self._hold(kv, f"{DATA}lock/{number}"))
+            self._started.release()
+            await self._repeat("fleet", 1 / size.client_seconds, write)
+
+    async def _hold(self, kv: kvorum.AsyncClient, name: str) -> None:
+        """Hold a lock until the run ends. Record each loss when it happens."""
+        while not self._stopping.is_set():
+            try:
+                async with kv.lock(name, ttl=self._size.lock_seconds, cancel_on_loss=True):
+                    await self._stopping.wait()
+            except kvorum.LockLost as error:
+                now = time.monotonic_ns()
+                self._recorder.add(Note("violation", "fleet", now, now, str(error)))
 
     async def _churn(self, kv: kvorum.AsyncClient, number: int) -> None:
         """Write keys that have never existed, and delete them."""
@@ -190,4 +198,5 @@ async def _main(size: str, endpoints: str, directory: str, *tls: str) -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(format="%(asctime)s %(message)s")
     uvloop.run(_main(*sys.argv[1:]))
