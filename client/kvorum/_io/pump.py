@@ -37,6 +37,7 @@ from kvorum_proto.kv_pb2 import (
     WatchedFrame,
 )
 from kvorum_proto.net.timeouts import stepped_timeout
+from kvorum_proto.wire.rules import TOKEN_EXPIRED
 from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken
 
 WIRE_VERSION = 1
@@ -339,6 +340,8 @@ class Pump(Generic[Frame]):
         except StreamBroken as broken:
             reason = explain(broken)
             is_unauthenticated = broken.status == UNAUTHENTICATED
+            if link.state is LinkState.READY and TOKEN_EXPIRED in reason:
+                link.unwanted = True  # not a failure, so log no warning
         except TimeoutError:
             reason = "did not complete the handshake in time"
         except (DecodeError, ProtocolViolation, InvalidRequest) as violation:

@@ -3,6 +3,8 @@
 from kvorum_proto.command_pb2 import INVALID_REQUEST, LIMIT_EXCEEDED, Error
 
 DUPLICATE_KEY = "duplicate_key"
+TOKEN_EXPIRED = "the token has expired: log in again"
+"""The message by which clients recognize this routine end of a stream."""
 
 _OPTIONS = (
     "value_bytes_max",

@@ -17,6 +17,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import TokenRenewal
+from kvorum_proto.wire.rules import TOKEN_EXPIRED
 from kvorum_server.auth.accounts import AccountTable
 
 _CLAIMS = struct.Struct(">BQQQ")
@@ -128,7 +129,7 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
     end = max(end, accounts.token_ends.get(claims, 0))
     if log_time >= end:
         error = UnknownToken if kind == _RENEWABLE else InvalidToken
-        raise error("the token has expired: log in again")
+        raise error(TOKEN_EXPIRED)
     return number, password_version, end
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.support.dns_server import DnsServer
-from tests.kit.cluster import Cluster
+from tests.kit.cluster import Cluster, eventually
 from tests.kit.guarded import PASSWORD, guarded_cluster
 from tests.kit.programs import app_servers_environment
 
@@ -325,6 +325,24 @@ async def test_child_with_tls_and_dns_renews_its_own_token(tmp_path: Path) -> No
             )
         async with cluster.client() as root:
             assert await root.increment("team/n", 0) == 12
+
+
+async def test_token_expiry_is_not_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def has_reconnected() -> bool:
+        await kv.get("k")
+        return "connected to" in caplog.text
+
+    caplog.set_level("INFO", "kvorum")
+    async with (
+        guarded_cluster(tmp_path, 1, options=["--token-lifetime-ms", "5000"]) as cluster,
+        cluster.client() as kv,
+    ):
+        await kv.get("k")
+        caplog.clear()
+        await eventually(has_reconnected, "the first token has expired")
+    assert "the token has expired" not in caplog.text
 
 
 @pytest.mark.parametrize("first", ["", GEVENT], ids=["threads", "gevent"])
