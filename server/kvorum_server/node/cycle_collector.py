@@ -1,50 +1,37 @@
-"""Free the memory of closed connections by running Python's garbage collector.
+"""Run Python's garbage collector when reference cycles keep closed connections in memory.
 
-The objects of a connection refer to each other, so only the garbage collector frees them. Python
-starts a collection after a number of allocated objects, regardless of their size. A TLS connection
-has few objects but about 100 KiB of buffers, so hundreds of closed connections would accumulate.
-A connection that survives a collection moves to an older generation, which Python collects less
-often. Its memory could then remain allocated for hours after it has closed.
+Reference counting frees most connections, but the traceback of an error can leave one in a cycle.
+Python schedules collections by the number of objects, and a TLS connection has few objects but
+about 100 KiB of buffers. Hundreds of closed connections could therefore remain for hours.
+
+This is only a fallback: with a thousand clients, a collection can outlast an election timeout.
 """
 
 import gc
 import time
 from collections.abc import Callable
+from weakref import WeakSet
 
-CONNECTIONS_MIN = 16
-"""The minimum number of connections that must close between two explicit runs of Python's garbage
-collector.
-"""
+UNFREED_MIN = 32
+"""The fewest unfreed objects that start a collection. A connection counts as at most two."""
 
-SECONDS_PER_CONNECTION = 0.00025
-"""The CPU time, in seconds, that the garbage collector may use per closed connection to free its
-memory. The value is lower than the CPU time of a TLS handshake.
-"""
+SECONDS_PER_UNFREED = 0.000125
+"""The CPU time that a collection may use for each; far less than that of a TLS handshake."""
 
 
 class CycleCollector:
-    """Frees the memory of closed connections by running a full garbage collection from time to
-    time. Reference counting cannot free a connection, because its objects form cycles.
-
-    `cpu_time` returns the CPU seconds that the calling thread has used.
-    """
+    """Schedules full collections. `cpu_time` returns the calling thread's CPU seconds."""
 
     def __init__(self, cpu_time: Callable[[], float] = time.thread_time) -> None:
         self._cpu_time = cpu_time
-        self._due_at = CONNECTIONS_MIN
+        self._due_at = UNFREED_MIN
 
-    def collect_if_due(self, closed_connections: int) -> None:
-        """Run Python's garbage collector to free the memory of closed connections.
-        `closed_connections` is the number of connections closed since startup.
-
-        Do nothing until at least ``CONNECTIONS_MIN`` connections have closed since the last
-        collection. After a slow collection, the threshold is higher.
-        """
-        if closed_connections < self._due_at:
+    def collect_if_due(self, unfreed: WeakSet[object]) -> None:
+        """Collect if `unfreed` has enough members. A slow collection raises that threshold."""
+        if len(unfreed) < self._due_at:
             return
+        unfreed.clear()  # objects that are still in use must not start another collection
         started_at = self._cpu_time()
         gc.collect()
-        # A larger heap makes a collection pause the node for longer, so collect less often. For
-        # example, after a collection that took 25 ms, wait for 100 more connections to close.
-        affordable_after = round((self._cpu_time() - started_at) / SECONDS_PER_CONNECTION)
-        self._due_at = closed_connections + max(CONNECTIONS_MIN, affordable_after)
+        affordable_after = round((self._cpu_time() - started_at) / SECONDS_PER_UNFREED)
+        self._due_at = max(UNFREED_MIN, affordable_after)

@@ -576,7 +576,7 @@ class Node:
         now = self._directory_at = self._loop.time()
         self._directory_monitor.check()
         self._rejections.log_new(self._log, now)
-        self._cycle_collector.collect_if_due(self._server.closed_connections)
+        self._cycle_collector.collect_if_due(self._server.unfreed)
         manager = self.core.manager
         self.absences.update(manager.peers, now)
         manager.record_backups(self.last_backups.unrecorded(manager.directory.catalog, time.time()))

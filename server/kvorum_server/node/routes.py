@@ -10,6 +10,7 @@ omits the internal peer service.
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TypeAlias
+from weakref import WeakSet
 
 from kvorum_proto import auth_pb2, cluster_pb2, kv_pb2, store_pb2
 from kvorum_proto.net.certificate_names import parse_san_patterns
@@ -168,9 +169,9 @@ class Server:
         }
 
     @property
-    def closed_connections(self) -> int:
-        """The number of accepted connections that have closed."""
-        return self._listener.closed_connections
+    def unfreed(self) -> WeakSet[object]:
+        """See :attr:`Listener.unfreed`."""
+        return self._listener.unfreed
 
     async def start(self) -> None:
         """Start serving. Raise PortInUse if the listen address cannot be bound."""

@@ -54,6 +54,10 @@ class QueuedStream(ABC, Generic[Item]):
             self._is_write_requested = True
             self.wake()
 
+    def detach(self) -> None:
+        """Forget the writer, which would form a reference cycle with this stream."""
+        self.wake = _no_driver
+
     def close(self) -> None:
         """Close the stream after the queued items have been written."""
         self.is_closed = True

@@ -172,8 +172,11 @@ class FrameServer:
         finally:
             handling.cancel()
             await asyncio.wait((handling,))
-        if not handling.cancelled():
-            handling.result()
+        try:
+            if not handling.cancelled():
+                handling.result()
+        finally:
+            del handling  # its exception refers to this frame, which would form a cycle
 
 
 def _unacknowledged_ms_max(method: str) -> int:

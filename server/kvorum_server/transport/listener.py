@@ -15,6 +15,7 @@ import socket
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Protocol
+from weakref import WeakSet
 
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX, TLS_SECONDS_MAX
@@ -99,8 +100,8 @@ class Listener:
         self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
         self._unauthenticated = unauthenticated
-        self.closed_connections = 0
-        """The number of accepted connections that have closed."""
+        self.unfreed: WeakSet[object] = WeakSet()
+        """The closed connections and their protocols that are still in memory."""
 
     async def start(self, address: str) -> None:
         """Start accepting connections. Raise PortInUse if `address` cannot be bound."""
@@ -204,7 +205,7 @@ class Listener:
     def _forget(self, connection: Connection) -> None:
         if connection in self._connections:
             self._connections.remove(connection)
-            self.closed_connections += 1
+            self.unfreed.add(connection)
 
     async def _open(self, accepted: socket.socket, connection: Connection) -> None:
         """Perform the TLS handshake, if the client starts one, and start protocol detection."""
@@ -288,6 +289,7 @@ class Listener:
     def _follow(self, end: End, connection: Connection) -> None:
         self.keep(end)
         end.lost.add_done_callback(lambda _: connection.ended())
+        end.lost.add_done_callback(lambda _: self.unfreed.add(end))
 
 
 async def _listen(host: str, port: int) -> list[socket.socket]:

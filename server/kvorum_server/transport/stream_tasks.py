@@ -124,6 +124,7 @@ async def drive(
         # Call this before the next await. When an incoming stream breaks, the server cancels the
         # task that runs this function, so code after an await might never run.
         on_end(_error_of(reader) or _error_of(writer))
+        stream.detach()
         reader.cancel()
         writer.cancel()
         await asyncio.wait((reader, writer))

@@ -55,6 +55,10 @@ class Outbox:
         self._stalled: dict[int, int] = {}
         self._stalled_bytes = 0
 
+    def detach(self) -> None:
+        """Stop requesting flushes, because the transport has closed."""
+        self._wake = _no_transport
+
     def added(self, size: int) -> None:
         """Record that `size` bytes were queued for sending on this connection, and
         request a flush.
@@ -189,3 +193,7 @@ class Outbox:
             return self._engine.stream_remote_window_size(stream_id) <= 0
         except EngineError:  # the stream has just been closed
             return False
+
+
+def _no_transport() -> None:
+    """Ignore a request to flush."""

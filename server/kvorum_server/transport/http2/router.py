@@ -118,12 +118,14 @@ class Router:
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:
-        """Discard the cached authorization decisions if users or permissions have changed. A change
-        is detected by comparing `version` with the value previously passed to this method.
-        """
+        """Clear the cache if `version` has changed since the last call."""
         if version != self._accounts_version:
             self._accounts_version = version
-            self._authorizations.clear()
+            self.clear_cache()
+
+    def clear_cache(self) -> None:
+        """Discard the cached authorizations."""
+        self._authorizations.clear()
 
     def route(self, call: Call, fields: HeaderFields) -> None:
         """Authorize a new call and attach the handler for its path, or reject the call."""

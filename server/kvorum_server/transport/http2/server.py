@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
-from typing import cast
 
 from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import Connection
@@ -67,9 +66,9 @@ class Http2Server:
         """
         # gRPC clients keep unused connections, and reopen closed ones. Pings detect dead clients.
         connection.cancel_timeout()
-        protocol = Http2Protocol(self, connection)
+        protocol = Http2Protocol(self, connection, transport)
         transport.set_protocol(protocol)
-        protocol.connection_made(transport)
+        transport.set_write_buffer_limits(high=WRITE_BYTES_MAX)
         if self._is_stopping:
             # Without a SETTINGS frame, clients count the connection as failed and try elsewhere.
             transport.abort()
@@ -138,11 +137,16 @@ class Http2Protocol(asyncio.Protocol):
     sent in a single write.
     """
 
-    def __init__(self, server: Http2Server, connection: Connection) -> None:
+    def __init__(
+        self, server: Http2Server, connection: Connection, transport: asyncio.Transport
+    ) -> None:
+        def open_plain(call: Call, fields: HeaderFields) -> PlainCall:
+            head, queue = request_head(fields), server.plain_queue
+            return PlainCall(call, head, connection=connection, transport=transport, queue=queue)
+
         self._loop = asyncio.get_running_loop()
         self._server = server
-        self._connection = connection
-        self._router = Router(connection, server.methods, server.authorize, self._open_plain)
+        self._router = Router(connection, server.methods, server.authorize, open_plain)
         self.http2 = Http2Connection(
             self._router.route,
             self._flush_soon,
@@ -150,24 +154,10 @@ class Http2Protocol(asyncio.Protocol):
             requests=server.requests,
             replies=server.replies,
         )
-        self._transport: asyncio.Transport
+        self._transport = transport
         self._is_full = False
         self._linger: asyncio.TimerHandle | None = None
         self.lost: asyncio.Future[None] = self._loop.create_future()
-
-    def _open_plain(self, call: Call, fields: HeaderFields) -> PlainCall:
-        return PlainCall(
-            call,
-            request_head(fields),
-            connection=self._connection,
-            transport=self._transport,
-            queue=self._server.plain_queue,
-        )
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the new connection's asyncio transport, and limit the size of its write buffer."""
-        self._transport = cast(asyncio.Transport, transport)
-        self._transport.set_write_buffer_limits(high=WRITE_BYTES_MAX)
 
     def data_received(self, data: bytes) -> None:
         """Process `data`, the HTTP/2 bytes received from the client. Start any new calls, and send
@@ -238,12 +228,12 @@ class Http2Protocol(asyncio.Protocol):
         self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Cancel all calls on this HTTP/2 connection, which has closed, and remove the connection
-        from the server.
-        """
+        """Cancel all calls, and break the reference cycles that would keep the buffers."""
         if self._linger is not None:
             self._linger.cancel()
         self.http2.lost()
+        self.http2.outbox.detach()
+        self._router.clear_cache()
         self._server.forget(self)
         if not self.lost.done():
             self.lost.set_result(None)

@@ -80,6 +80,7 @@ class TaskCall:
         self._serve = serve
         self._tasks = tasks
         self._task: asyncio.Task[None] | Stepper | None = None
+        self._has_started = False
         self._message: bytes | None = None
         self._has_ended = False
         """Whether the request has no further messages."""
@@ -228,13 +229,16 @@ class TaskCall:
 
     def cancelled(self) -> None:
         """Cancel the task that serves this call, if that task has started."""
-        if self._task is not None:
-            self._task.cancel()
+        task, self._task = self._task, None  # its traceback would form a cycle with this call
+        if task is not None:
+            task.cancel()
 
     def _continue_reading(self) -> None:
-        if self._task is not None:
+        if self._has_started:
             _wake(self._reader)
-        elif self._is_stepped:
+            return
+        self._has_started = True
+        if self._is_stepped:
             self._task = stepper = Stepper(self._run(), self._failed)
             stepper.step()
         else:

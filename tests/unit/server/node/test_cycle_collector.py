@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvorum_server.node.cycle_collector import CONNECTIONS_MIN, CycleCollector
+from kvorum_server.node.cycle_collector import UNFREED_MIN, CycleCollector
 
 
 class Cycle:
@@ -23,15 +23,27 @@ def manual_collection() -> Iterator[None]:
     gc.enable()
 
 
-@pytest.mark.parametrize(("seconds", "interval"), [(0.001, CONNECTIONS_MIN), (0.1, 400)])
+@pytest.mark.parametrize(("seconds", "interval"), [(0.001, UNFREED_MIN), (0.1, 800)])
 def test_collections_are_rarer_if_they_take_longer(seconds: float, interval: int) -> None:
     collector = CycleCollector(itertools.count(step=seconds).__next__)
-    for due_at in (CONNECTIONS_MIN, CONNECTIONS_MIN + interval):
+    for due_at in (UNFREED_MIN, interval):
         connection = Cycle()
         gc.collect()  # A long-lived connection is in the oldest generation.
         closed = weakref.ref(connection)
         del connection
-        collector.collect_if_due(due_at - 1)
+        unfreed = weakref.WeakSet(Cycle() for _ in range(due_at - 1))
+        collector.collect_if_due(unfreed)
         assert closed() is not None
-        collector.collect_if_due(due_at)
+        unfreed.add(Cycle())
+        collector.collect_if_due(unfreed)
         assert closed() is None
+
+
+def test_objects_in_use_start_only_one_collection() -> None:
+    collector = CycleCollector(lambda: 0.0)
+    in_use = [Cycle() for _ in range(UNFREED_MIN)]
+    unfreed = weakref.WeakSet(in_use)
+    collector.collect_if_due(unfreed)
+    garbage = weakref.ref(Cycle())
+    collector.collect_if_due(unfreed)
+    assert garbage() is not None

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum_proto.wire.stream import dial
 from kvorum_server.transport.context import ServicerContext
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, free_ports
 from tests.unit.server.transport.listener_setup import listening, new_listener
 
 METHOD = "Test/Who"
@@ -36,21 +36,6 @@ async def test_handler_identifies_caller_over_grpc_and_frames() -> None:
     assert by_grpc.startswith(b"127.0.0.1:")
     assert by_grpc.endswith(b" abc")
     assert by_grpc not in (by_frames, f"{address} abc".encode())
-
-
-async def test_closed_connections_are_counted() -> None:
-    async def all_are_counted() -> bool:
-        return listener.closed_connections == 3
-
-    (port,) = free_ports(1)
-    listener = new_listener({}, [])
-    await listener.start(f"127.0.0.1:{port}")
-    try:
-        for _ in range(3):
-            socket.create_connection(("127.0.0.1", port)).close()
-        await eventually(all_are_counted, "three connections are counted as closed")
-    finally:
-        await listener.close()
 
 
 async def test_close_does_not_wait_for_just_closed_connection() -> None:

@@ -1,0 +1,77 @@
+"""Closed connections are freed without the garbage collector."""
+
+import gc
+import weakref
+from collections.abc import Iterator
+
+import pytest
+
+from kvorum_proto.wire import grpc_stream, stream
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.frame_stream import QueuedStream
+from kvorum_server.transport.status import Status
+from kvorum_server.transport.stream_tasks import drive
+from tests.kit.cluster import eventually, free_ports
+from tests.unit.server.transport.listener_setup import new_listener
+
+METHOD = "Test/Echo"
+
+pytestmark = pytest.mark.uvloop
+
+
+class Echo(QueuedStream[bytes]):
+    def receive(self, data: bytes) -> None:
+        self.put(data, len(data))
+        if data == b"abort":
+            self.close()
+
+    def frames(self) -> list[bytes]:
+        return self.take()
+
+
+@pytest.fixture(autouse=True)
+def no_collection() -> Iterator[None]:
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.parametrize("message", [b"stay", b"abort"])
+@pytest.mark.parametrize("dial", [stream.dial, grpc_stream.dial], ids=["frames", "grpc"])
+async def test_connection_is_freed_with_its_last_reference(dial, message: bytes) -> None:
+    async def serve(call: ServicerContext) -> None:
+        echo = Echo()
+        echoes.add(echo)
+        await drive(echo, call, lambda _: None)
+        await call.abort(Status.UNAVAILABLE, "connect again")
+
+    async def is_tracked() -> bool:
+        return held <= set(listener.unfreed)
+
+    async def is_freed() -> bool:
+        return not listener.unfreed and not echoes
+
+    failures, echoes, held = [], weakref.WeakSet(), set()
+    listener = new_listener({METHOD: serve}, failures)
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    await listener.start(address)
+    try:
+        client = await dial(address, METHOD)
+        await client.write(b"first")
+        assert await client.read() == b"first"
+        held.update(listener._connections, (e for e in listener._ends if not e.lost.done()))
+        assert len(held) == 2
+        await client.write(message)
+        assert await client.read() == message
+        if message == b"abort":
+            with pytest.raises(stream.StreamBroken):
+                await client.read()
+        if dial is grpc_stream.dial:  # grpcio keeps its socket until the call object is freed
+            next(iter(listener._connections)).drop()
+        await client.close()
+        await eventually(is_tracked, "the closed connection is reported as unfreed")
+        held.clear()
+        await eventually(is_freed, "the closed connection is freed")
+    finally:
+        await listener.close()
+    assert not failures
