@@ -49,6 +49,7 @@ class SoakCluster(GuardedCluster):
         self._directory = directory
         self._survivor: NodeProcess | None = None
         self._backups = 0
+        self.user_files = self.authority.user(USER)
         self.admin = AsyncClient(self.endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=self.client_tls)
 
     async def ready(self) -> None:

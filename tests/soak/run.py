@@ -14,7 +14,6 @@ from pathlib import Path
 from tests.chaos.records import Record
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, forking_nodes, python_path
 from tests.simulator.checks.checkers import require
-from tests.soak.apis import USER
 from tests.soak.cluster import SoakCluster, measure_descriptors, measure_process
 from tests.soak.evidence import Note, Recorder, Sample, path_of
 from tests.soak.size import SIZES
@@ -83,7 +82,8 @@ def delete_node_data(directory: Path) -> None:
 async def _running(
     name: str, size: str, cluster: SoakCluster, directory: Path
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    files = cluster.authority.user(USER)
+    # A reissued certificate would be reloaded by all clients of the fleet, in one event loop.
+    files = cluster.user_files
     arguments = [size, cluster.endpoints, str(directory), files.ca, files.certificate, files.key]
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("KVORUM_", "ETCDCTL_"))}
     with (directory / f"{name}.log").open("wb") as log:
