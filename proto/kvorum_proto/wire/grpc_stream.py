@@ -15,6 +15,7 @@ import grpc.aio
 
 from kvorum_proto.net.certificate_names import Names, node_host
 from kvorum_proto.net.tls import ANY_NODE, TLS_REQUIRED, Tls
+from kvorum_proto.wire.rules import TOKEN_EXPIRED
 from kvorum_proto.wire.stream import (
     CONNECT_SECONDS_MAX,
     LEAVE_SECONDS_MAX,
@@ -90,7 +91,7 @@ class GrpcStream:
         if not self._call.done():
             return StreamBroken("the stream is closed")
         code, details = await self._call.code(), await self._call.details()
-        if code in CONNECTION_LOST_STATUSES:
+        if code in CONNECTION_LOST_STATUSES and TOKEN_EXPIRED not in str(details):
             return StreamBroken("connection closed")
         return StreamBroken(str(details or code.name.lower()), code.name)
 
