@@ -29,3 +29,4 @@ async def stepped_timeout(seconds: float) -> AsyncIterator[None]:
             yield
         finally:
             timer.cancel()
+            del step  # it refers to itself, and the cycle would keep the task in memory

@@ -245,6 +245,9 @@ class HttpServer:
             # The responses 404 and 405 are as public as the static files.
             is_static = not is_routed or request.path in FILES
             await self._authorize(request, "/" if is_static else request.path)
+        if (missing := request.match_info.http_exception) is not None:
+            # Raising it would leave the request and its body in a reference cycle.
+            return web.Response(status=missing.status, text=missing.text, headers=missing.headers)
         try:
             return await handler(request)
         except (web.HTTPException, ConnectionError):
