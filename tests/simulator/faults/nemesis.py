@@ -121,7 +121,7 @@ class Nemesis:
         core = self._generator.sample(alive, len(alive))
         for node in sorted(core, key=lambda node: not node.is_corrupt):
             without = [other for other in core if other is not node]
-            if self._cluster.is_quorum(without):
+            if self._cluster.is_quorum(without, self.operator.awaiting_replacement()):
                 core = without
         return core
 

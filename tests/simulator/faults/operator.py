@@ -30,7 +30,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.events import Proposed
 from kvorum_server.placement.roster import Roster
-from kvorum_server.types import CATALOG_GROUP
+from kvorum_server.types import CATALOG_GROUP, NodeId
 from tests.simulator.faults.schedule import FaultSchedule
 from tests.simulator.world.client_links import USER
 from tests.simulator.world.cluster import Cluster
@@ -70,6 +70,7 @@ class Operator:
         self._generator: random.Random = schedule.generator
         self._tasks: list[Task] = []
         self._machines = len(cluster.nodes)
+        self._successors: list[tuple[NodeId, Node]] = []
         self._last_id = 0
         self._paused = False
 
@@ -103,6 +104,12 @@ class Operator:
         )
 
     # --- Roster queries ---
+
+    def awaiting_replacement(self) -> set[NodeId]:
+        """Return the members whose successors may still be admitted, even during a pause."""
+        roster = self._cluster.roster()
+        known = () if roster is None else (*roster.members, *roster.removed)
+        return {old for old, new in self._successors if not new.lost and new.identity not in known}
 
     def _staying(self, roster: Roster) -> list[MemberInfo]:
         return [info for _, info in sorted(roster.members.items()) if not info.leaving_since]
@@ -265,6 +272,7 @@ class Operator:
     def _replace(self, info: MemberInfo, new_name: str, *, is_required: bool = False) -> None:
         node = self._newcomer(new_name)
         identity = info.identity
+        self._successors.append((identity, node))
         command = ReplaceMember(name=info.name, new_name=new_name, address=node.address)
 
         def is_done(roster: Roster) -> bool:

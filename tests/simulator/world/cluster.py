@@ -9,7 +9,7 @@ while the other nodes are a quorum, because no guarantee holds otherwise.
 import itertools
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from hashlib import blake2b
 
 from kvorum_proto import peer_pb2
@@ -246,8 +246,10 @@ class Cluster:
             if (node.has_joined or node.is_initial) and not node.was_removed
         ]
 
-    def is_quorum(self, nodes: Iterable[Node]) -> bool:
-        """Return whether `nodes` are a quorum in every configuration that a member uses."""
+    def is_quorum(self, nodes: Iterable[Node], replaced: Collection[NodeId] = ()) -> bool:
+        """Return whether `nodes` are a quorum in every configuration that a member uses, also
+        after other nodes have taken the seats of the `replaced` members.
+        """
         identities = {node.identity for node in nodes}
         configurations = {
             (group, configuration)
@@ -265,7 +267,7 @@ class Cluster:
                 for _, configuration in configurations
             )
             and all(
-                self._is_quorum_size(len(voters & identities), len(voters))
+                self._is_quorum_size(len(voters.difference(replaced) & identities), len(voters))
                 for voters in self._wanted({one for _, one in configurations})
                 if voters
             )
