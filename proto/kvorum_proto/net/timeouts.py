@@ -18,7 +18,7 @@ async def stepped_timeout(seconds: float) -> AsyncIterator[None]:
     def step(remaining: int) -> None:
         nonlocal timer
         if remaining:
-            timer = loop.call_later(seconds / STEPS, step, remaining - 1)
+            timer = loop.call_later(seconds / STEPS, step, remaining - 1)  # noqa: F821
         else:
             timeout.reschedule(loop.time())
 

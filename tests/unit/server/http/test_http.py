@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import dataclasses
+import gc
 import socket
 from pathlib import Path
 
 import grpc.aio
 import pytest
+from aiohttp import web
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from kvorum import AsyncClient
@@ -60,6 +62,22 @@ async def test_one_port_serves_http_grpc_and_frames(tmp_path: Path) -> None:
         await eventually(lambda: serving(address), "the node has seen that it can serve")
 
     assert await running(config_of(tmp_path), scenario) == 0
+
+
+async def test_unrouted_request_is_freed_without_a_collection(tmp_path: Path) -> None:
+    async def is_freed() -> bool:
+        return not any(type(one) is web.Request for one in gc.get_objects(0))
+
+    async def scenario(node: Node) -> None:
+        status, headers, text = await ask(node.config.listen, "POST /livez HTTP/1.1")
+        assert (status, headers["Allow"], text) == (405, "GET,HEAD", "405: Method Not Allowed")
+        await eventually(is_freed, "the request is freed")
+
+    gc.disable()
+    try:
+        assert await running(config_of(tmp_path), scenario) == 0
+    finally:
+        gc.enable()
 
 
 async def serving(address: str) -> bool:
