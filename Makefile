@@ -1,7 +1,6 @@
-# `make up` and `make test` require only git, make and Python >= 3.11. They install their dependencies
+# `make up` and `make test` require only git, make and Python 3.11 to 3.14. They install their dependencies
 # into .venv, and reinstall them only when pyproject.toml or requirements/dev.txt changes. `make up`
-# installs the server and compiles it as for a wheel, and recompiles it when its sources change; `make
-# up KVORUM_COMPILE=0` runs it interpreted. The other targets install the development tools.
+# installs only the server, `make build` adds the compiler, and the tests add the development tools.
 #
 # `make check` never changes a tracked file; `make fix` and `make proto` do.
 
@@ -12,6 +11,7 @@ PIP_INSTALL   := -m pip install --quiet --disable-pip-version-check
 VENV          := .venv
 BIN           := $(VENV)/bin
 SERVER        := $(VENV)/.server
+COMPILER      := $(VENV)/.compiler
 INSTALLED     := $(VENV)/.installed
 COMPILED      := $(VENV)/compiled
 BUILT         := $(COMPILED)/.built
@@ -30,6 +30,7 @@ APP_SERVERS   := build/app-servers
 ETCD_CLIENTS  := build/etcd-clients
 SOURCES       := $(shell find client server cli proto -name '*.py')
 NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
+BUILD_INPUTS  := $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_SOURCES)
 # The dependencies of tools/build/hatch_build.py, for a build without isolation.
 BUILD_TOOLS   := hatchling mypy setuptools types-protobuf
 PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
@@ -46,6 +47,10 @@ CONSENSUS ?=
 SEEDS     ?= 200
 
 .DEFAULT_GOAL := help
+
+# Without cached bytecode, every node and test process would parse the sources again. With it, pip can
+# install with --no-compile, which saves the time for the many modules that are never imported.
+unexport PYTHONDONTWRITEBYTECODE
 
 # Sets $$python to the first interpreter in $(1) that has venv and pip, and whose version is at least
 # 3.11 and below 3.$(2). Fails with the message $(3) if there is none.
@@ -69,12 +74,18 @@ $(SERVER): pyproject.toml requirements/dev.txt client/kvorum/_version.py
 	@echo "Installing the server into $(VENV) with $$($(BIN)/python --version) ..."
 	@echo "Downloading its dependencies (log: $(VENV)/install.log) ..."
 	@$(call logged,$(VENV)/install.log,KVORUM_COMPILE=0 $(BIN)/python $(subst --quiet,,$(PIP_INSTALL)) \
-	  --constraint requirements/dev.txt --editable '.[server]' $(BUILD_TOOLS))
+	  --no-compile --constraint requirements/dev.txt --editable '.[server]')
+	@touch $@
+
+$(COMPILER): $(SERVER)
+	@echo "Installing mypy and the build tools into $(VENV) ..."
+	@$(call logged,$(VENV)/install.log,$(BIN)/python $(PIP_INSTALL) --no-compile \
+	  --constraint requirements/dev.txt $(BUILD_TOOLS))
 	@touch $@
 
 # The server and protocol packages come from a wheel; client and CLI from the editable installation.
 # A build without compiled modules is not marked as done, so that the next run tries again.
-$(BUILT): $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_SOURCES)
+$(BUILT): $(BUILD_INPUTS) | $(COMPILER)
 	@rm -rf $(COMPILED).new
 	@$(BIN)/python -m hatchling build -t wheel -d $(COMPILED).new
 	@$(BIN)/python -m zipfile -e $(COMPILED).new/*.whl $(COMPILED).new
@@ -82,9 +93,10 @@ $(BUILT): $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_
 	@rm -rf $(COMPILED) && mv $(COMPILED).new $(COMPILED)
 	@! ls $(COMPILED)/*.so >/dev/null 2>&1 || touch $@
 
-$(INSTALLED): $(SERVER)
+# Waits for $(COMPILER), so that `make --jobs` never runs pip twice in one environment concurrently.
+$(INSTALLED): $(SERVER) | $(COMPILER)
 	@echo "Installing the development tools into $(VENV) ..."
-	@$(call logged,$(VENV)/install.log,$(BIN)/python $(PIP_INSTALL) -r requirements/dev.txt)
+	@$(call logged,$(VENV)/install.log,$(BIN)/python $(PIP_INSTALL) --no-compile -r requirements/dev.txt)
 	@touch $@
 
 $(PROTO_READY): requirements/proto.txt
@@ -152,14 +164,18 @@ help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) \
 	  | while IFS="$$(printf '\t')" read -r name text; do printf '  make %-12s %s\n' "$$name" "$$text"; done
 
+# `make up` uses the compiled core if it is newer than its inputs. KVORUM_COMPILE=0 ignores that core,
+# and any other value builds it first.
 ifneq ($(KVORUM_COMPILE),0)
-up: $(BUILT)
-up: export PYTHONPATH := $(CURDIR)/$(COMPILED)
+up: $(if $(KVORUM_COMPILE),$(BUILT))
+core_is_current = $(shell test -e $(BUILT) && test -z "$$(find $(BUILD_INPUTS) -newer $(BUILT))" && echo yes)
+core_hint       = echo "The nodes run interpreted. For a faster, compiled core, run 'make build' before 'make up'."
 endif
 
 .PHONY: up
 up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSUS=paxos, ARGS="--nodes 5 ...")
-	@$(BIN)/kvorum up $(if $(CONSENSUS),--consensus $(CONSENSUS)) $(ARGS)
+	@$(if $(core_is_current),,$(core_hint))
+	@$(if $(core_is_current),PYTHONPATH="$(CURDIR)/$(COMPILED)") $(BIN)/kvorum up $(if $(CONSENSUS),--consensus $(CONSENSUS)) $(ARGS)
 
 .PHONY: test
 test: $(INSTALLED) ## Run the quick tests, about five minutes on two cores (ARGS="-k name" ...)
@@ -188,7 +204,7 @@ floods: $(INSTALLED) ## Run the tests that flood a node with gRPC calls, one at 
 install: $(INSTALLED) ## Install kvorum and the development tools into .venv
 
 .PHONY: build
-build: $(BUILT) ## Compile the server's core into .venv/compiled
+build: $(BUILT) ## Compile the server's core into .venv/compiled, where 'make up' finds it
 	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
 
 .PHONY: app-servers

@@ -230,4 +230,4 @@ def test_make_up_forwards_consensus_option(given: str, expected: str) -> None:
     inherited = ("ARGS", "CONSENSUS", "MAKEFLAGS")
     env = {name: value for name, value in os.environ.items() if name not in inherited}
     shown = subprocess.check_output(command, cwd=ROOT, env=env, text=True)
-    assert shown.splitlines()[-1].strip() == f".venv/bin/kvorum up{expected}"
+    assert shown.splitlines()[-1].strip().endswith(f".venv/bin/kvorum up{expected}")
