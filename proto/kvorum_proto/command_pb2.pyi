@@ -1052,7 +1052,7 @@ class Get(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ..., rejects_hidden: bool = ...) -> None: ...
 
 class Range(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden")
+    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden", "readable_bounds")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -1064,6 +1064,7 @@ class Range(_message.Message):
     ETCD_LAYOUT_FIELD_NUMBER: _ClassVar[int]
     INCLUDES_COMPACTED_FIELD_NUMBER: _ClassVar[int]
     REJECTS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    READABLE_BOUNDS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -1075,7 +1076,8 @@ class Range(_message.Message):
     etcd_layout: bool
     includes_compacted: bool
     rejects_hidden: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ...) -> None: ...
+    readable_bounds: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ..., readable_bounds: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
     __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision", "started_until_us")

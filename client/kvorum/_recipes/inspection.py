@@ -99,6 +99,7 @@ async def list_locks(
     except PermissionDenied as error:
         if name is not None:
             raise
+        # Nodes before release 0.6 list locks only for a user that may read all keys.
         raise PermissionDenied(f"{error}; give the name of a lock that you may read") from None
     if client.caller.dispatcher.directory.level < TIMELINE_LEVEL:
         return tuple(found.values())

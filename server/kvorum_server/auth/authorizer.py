@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 
-from kvorum_proto.command_pb2 import UNAVAILABLE, Error, Query, Result, Submission
+from kvorum_proto.command_pb2 import UNAVAILABLE, Error, Query, Range, Result, Submission
 from kvorum_server.auth.permission_checks import (
     authorize_catalog_command,
     authorize_command,
@@ -10,7 +10,7 @@ from kvorum_server.auth.permission_checks import (
     may_renew,
 )
 from kvorum_server.auth.permissions import Permissions
-from kvorum_server.auth.subjects import EVERYTHING
+from kvorum_server.auth.subjects import EVERYTHING, spans_locks
 from kvorum_server.auth.user_limits import UNSTORED_SESSION
 from kvorum_server.config import UINT64_MAX, Config
 from kvorum_server.types import CATALOG_GROUP, GroupId
@@ -146,9 +146,15 @@ class Authorizer:
         return error
 
     def query(self, query: Query) -> Error | None:
-        """Return an error if the user may not run `query`, and None otherwise."""
+        """Return an error if the user may not run `query`, and None otherwise.
+
+        A list of locks is instead restricted to those that the user may read.
+        """
         error = authorize_query(self._permissions, query, self._keys_of_lease)
         if error is not None:
+            if self._permissions.reads and _lists_locks(query.range):
+                query.range.readable_bounds[:] = self._permissions.reads
+                return None
             self._denied(query, error)
             if not self._is_current and query.consistency != Query.STALE:
                 return unconfirmed(error.message)
@@ -159,6 +165,10 @@ def unconfirmed(reason: str) -> Error:
     """Return the retryable error for a rejection that newer accounts could reverse."""
     message = f"this node's permission data may be stale ({reason}); try another node"
     return Error(code=UNAVAILABLE, message=message)
+
+
+def _lists_locks(query: Range) -> bool:
+    return not (query.count_only or query.with_total) and spans_locks(query.key, query.range_end)
 
 
 def _may_grant_lease(submission: Submission) -> bool:

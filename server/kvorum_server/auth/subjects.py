@@ -17,6 +17,7 @@ FIRST_KEY: Final = b"\x01"
 TO_THE_END: Final = b"\x00"
 """The range_end that means the end of the key space."""
 EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
+LOCK_KINDS: Final = (b"election", b"lock", b"read_write_lock", b"semaphore")
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
@@ -42,6 +43,15 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     if range_end == TO_THE_END or range_end > recipe_end:
         return EVERYTHING
     return _strip_braces(name), b""
+
+
+def spans_locks(key: bytes, range_end: bytes) -> bool:
+    """Return whether the range contains only locks of one kind, but of more than one name."""
+    is_within_kind = any(
+        b"\x00" + kind + b"\x00" <= key < range_end <= b"\x00" + kind + b"\x01"
+        for kind in LOCK_KINDS
+    )
+    return is_within_kind and subject_of(key, range_end) == EVERYTHING
 
 
 def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:

@@ -23,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     Validate,
 )
 from kvorum_proto.wire.tokens import TokenRange
+from kvorum_server.auth.permissions import Permissions
 from kvorum_server.config import Config
 from kvorum_server.kv.change_pages import fill_changes
 from kvorum_server.kv.commands.locks import NOW, locked
@@ -36,10 +37,10 @@ from kvorum_server.kv.transactions.transaction import Transactions
 from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.history import History
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
-from kvorum_server.kv.versions.scan import Budget, Marks, Page, RangeScan, range_rows
+from kvorum_server.kv.versions.scan import Budget, Marks, Page, RangeScan, Rows, range_rows
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.rows import Table, table_range
+from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
 from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS, SLICE_SECONDS
 
 
@@ -226,6 +227,9 @@ class Queries:
         if query.revision == versions.revision:
             query = _without_revision(query)  # the current rows are faster to read
         rows = range_rows(snapshot, self._history, versions.recent_deletes, query)
+        # Counts are cached for all users, so they must include every row.
+        if query.readable_bounds and not (query.count_only or query.with_total):
+            rows = _readable(rows, Permissions(tuple(query.readable_bounds), (), frozenset()))
         budget, values = Budget(self._config), versions.values(snapshot)
         page = Page(
             query, versions.revision, Result(), budget, values, etcd_layout=query.etcd_layout
@@ -282,6 +286,14 @@ class Queries:
                 break
             _describe(answer.leases.add(), identity, lease, log_time)
         return result
+
+
+def _readable(rows: Rows, permissions: Permissions) -> Rows:
+    for row in rows:
+        if row is not None and permissions.may_read(unescape(row[0][PREFIX_BYTES:])):
+            yield row
+        else:
+            yield None
 
 
 def _without_revision(query: Range) -> Range:

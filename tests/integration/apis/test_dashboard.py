@@ -185,7 +185,7 @@ async def test_dashboard_shows_only_what_the_roles_permit(tmp_path: Path) -> Non
         site = f"https://{cluster.nodes[0].address}/"
         async with cluster.client() as root, root.lock("team/l", owner="ann"), root.lock("other"):
             for view, shown in (
-                ("locks", "none of your roles may read all keys"),
+                ("locks", "team/l"),
                 ("locks?name=team/l", "ann"),
                 ("locks?name=other", "none of your roles may read the key 'other'"),
                 ("key?key=other", "none of your roles may read the key 'other'"),

@@ -5,6 +5,10 @@ import json
 import os
 import socket
 
+import pytest
+
+from kvorum import PermissionDenied
+from kvorum._operations import RecipeKey
 from kvorum_cli.commands.locks import SHOWN_OWNER_BYTES
 from kvorum_cli.exits import Exit
 from tests.integration.cli.test_cli_permissions import CliRunner
@@ -33,13 +37,13 @@ async def test_list_and_break_respect_users_and_are_audited(tmp_path, capsys):
         assert r"[/bold]\x1b[2J\n\xffxx" in hostile
         assert "x" * SHOWN_OWNER_BYTES not in hostile
         assert plain.endswith(f"{socket.gethostname()}, process {os.getpid()}")
-        for user, name in (("root", ""), ("team", "of-root")):
+        for user, name in (("root", ""), ("team", ""), ("team", "of-root")):
             _, text = await run_as(user, f"--namespace team --output json locks list {name}")
             (listed,) = json.loads(text)["locks"]
             assert (listed["name"], listed["token"]) == ("of-root", of_root.token)
             assert listed["age"] >= 0
         code, text = await run_as("team", "locks list")
-        assert (code, "give the name" in text) == (Exit.REFUSED, True)
+        assert (code, "team/of-root" in text, "other" in text) == (Exit.OK, True, False)
         code, text = await run_as("team", f"locks break team/of-root {of_root.token}")
         assert (code, "another user holds" in text) == (Exit.REFUSED, True)
         assert await of_root.locked()
@@ -59,3 +63,21 @@ async def test_list_and_break_respect_users_and_are_audited(tmp_path, capsys):
         ("team", "lock team/stuck", "done"),
         ("root", "lock team/stuck", "done"),
     ]
+
+
+async def test_prefix_role_lists_only_readable_locks_across_pages(tmp_path):
+    options = ["--partitions", "2", "--scan-page-keys-max", "2"]
+    readable = [b"team/%d" % number for number in range(7)] + [b"team/{7}/edit"]
+    async with (
+        guarded_cluster(tmp_path, 1, options=options) as cluster,
+        cluster.client_of("team") as team,
+        cluster.client() as root,
+    ):
+        # The keys of "{team/3}/edit" sort among the readable ones, but its name has another prefix.
+        for name in [*readable, "other", "team0", "{team/3}/edit"]:
+            await root.lock(name).acquire()
+        assert sorted(one.name for one in await team.locks()) == readable
+        with pytest.raises(PermissionDenied):
+            await team.locks("other")
+        with pytest.raises(PermissionDenied):
+            await team.count(prefix=RecipeKey(b"\x00lock\x00"))
