@@ -7,7 +7,7 @@ released level never changes. See ``docs/operate/upgrades.md``.
 
 from typing import Final
 
-FEATURE_LEVEL: Final = 7
+FEATURE_LEVEL: Final = 8
 """The highest level that this release supports."""
 
 # Release 0.1
@@ -108,3 +108,8 @@ UNDO_HISTORY_LEVEL: Final = 7
 """Entries record the size of their history, and etcd's ``Compact`` only hides revisions."""
 WRITE_OPTIONS_LEVEL: Final = 7
 """The writes of a transaction can have a TTL or a lease, or be sequential."""
+
+# Release 0.6
+
+FORMAT_5_LEVEL: Final = 8
+"""Rows are marked as format 5, so that 0.5 rejects a state that it would apply differently."""

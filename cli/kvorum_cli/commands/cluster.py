@@ -386,7 +386,7 @@ def cluster(context: click.Context) -> None:
     cls=Command,
     examples="""
     kvorum cluster level
-    kvorum cluster level 7
+    kvorum cluster level 8
     """,
 )
 @click.argument("level", type=Number(1), required=False)

@@ -29,6 +29,7 @@ RELEASES = (
     Release("0.2.0", "590b530f2f8cdb78d0f10a9ed1c6a6ba74f73053", 4),
     Release("0.3.0", "8615064fe1987199e6cef6a8e76e6079d5af1aa0", 5),
     Release("0.4.0", "58dc97cddbc7753427ba169f342a911875418ffb", 6),
+    Release("0.5.0", "127bbef1a6e01d94dc719b9f2e1a6e9e9305f9e6", 7),
 )
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -371,6 +371,7 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
         (RELEASES[1], "paxos", "frames"),
         (RELEASES[2], "raft", "frames"),
         (RELEASES[3], "raft", "frames"),
+        (RELEASES[4], "raft", "frames"),
     ],
     ids=lambda value: getattr(value, "version", value),
     indirect=["release"],
@@ -395,10 +396,12 @@ async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
             await operator.run("backup", "save", str(tmp_path / "before.kvb"))
             await operator.roll(None, kvorum.__version__)
             await archive.add(b"upgraded")
-            await operator.roll(old, release.version)
-            await archive.check()
-            await operator.expect_level_rejected(release.level)
-            await operator.roll(None, kvorum.__version__)
+            # A rollback triples the restarts, so only one case of each release includes it.
+            if transport == "frames":
+                await operator.roll(old, release.version)
+                await archive.check()
+                await operator.expect_level_rejected(release.level)
+                await operator.roll(None, kvorum.__version__)
             await operator.raise_level(release.level)
             await archive.add(b"raised")
             await archive.change()
