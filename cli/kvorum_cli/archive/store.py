@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.new_file import staged_file, sync_directory
+from kvorum_proto.staged_file import staged_file, sync_directory
 
 EXCLUSIVE_BYTES_MAX = 4 << 20
 """A larger object needs a unique name, because a multipart upload is not conditional."""

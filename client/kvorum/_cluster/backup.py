@@ -13,6 +13,7 @@ If a node fails, the backup must restart, because no other node has a snapshot o
 import asyncio
 import contextlib
 import io
+import os
 import time
 from collections.abc import (
     AsyncIterator,
@@ -25,6 +26,7 @@ from collections.abc import (
     Sequence,
 )
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
@@ -49,6 +51,8 @@ from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query
+from kvorum_proto.durability import full_sync
+from kvorum_proto.staged_file import staged_file
 from kvorum_proto.wire.backup_file import BackupWriter, checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 
@@ -104,7 +108,7 @@ class BackupMethods(KeyValue):
 
     async def backup(
         self,
-        file: BackupFile,
+        file: BackupFile | str | os.PathLike[str],
         *,
         source: str = "",
         without: Collection[int] = (),
@@ -114,11 +118,12 @@ class BackupMethods(KeyValue):
         """Write a consistent snapshot of the whole cluster to a file.
 
         The backup contains every write that was acknowledged before the call. With several
-        partitions, writers wait for a few milliseconds while it starts. After an error the file is
-        unusable, and reading it reports that.
+        partitions, writers wait for a few milliseconds while it starts. After an error, a path is
+        unchanged; an open file is unusable, and reading it reports that.
 
         Args:
-            file: A file opened for binary writing.
+            file: A path, or a file opened for binary writing. A path is created or replaced when
+                the backup is complete, and only its owner can read it.
             source: The name of the node to read from, such as a follower. A partition is read from
                 its leader if `source` is omitted or has no replica of that partition.
             without: The numbers (`Partition.group`) of permanently lost partitions. These
@@ -134,6 +139,7 @@ class BackupMethods(KeyValue):
             Busy: The node is already serving its maximum number of backups.
             InvalidRequest: `source` is not a node, or `without` names a partition that does not
                 exist or is not lost.
+            OSError: The file cannot be written.
 
         Example::
 
@@ -144,7 +150,31 @@ class BackupMethods(KeyValue):
             summary = await kv.backup(file)
             assert summary.size_bytes == len(file.getvalue())
         """
-        return await _Backup(self._caller, file, source, without, progress, timeout).run()
+        async with _writing(file) as opened:
+            return await _Backup(self._caller, opened, source, without, progress, timeout).run()
+
+
+@contextlib.asynccontextmanager
+async def _writing(file: BackupFile | str | os.PathLike[str]) -> AsyncIterator[BackupFile]:
+    if isinstance(file, str | os.PathLike):
+        path = _replaceable_path(file)
+        with staged_file(path, path.parent, os.replace) as opened:
+            yield opened
+            # On the event loop, syncing a large file would delay the renewal of leases.
+            await asyncio.to_thread(full_sync, opened.fileno())
+    elif isinstance(file, io.TextIOBase) or not hasattr(file, "write"):
+        raise TypeError(f"file is {file!r}; give a path, or a file opened with mode 'wb'")
+    else:
+        yield file
+
+
+def _replaceable_path(file: str | os.PathLike[str]) -> Path:
+    path = Path(file).expanduser()
+    if path.exists() and not path.is_file():
+        raise OSError(f"{path} is not a regular file; choose another path, or pass an open file")
+    if not path.parent.is_dir():
+        raise FileNotFoundError(f"the directory {path.parent} does not exist; create it first")
+    return path.resolve()  # replaces the target of a symbolic link, not the link
 
 
 async def stream_backup(

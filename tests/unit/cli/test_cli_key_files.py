@@ -18,6 +18,7 @@ from kvorum_cli.commands.key_files import (
     export_line,
 )
 from kvorum_cli.new_file import new_file
+from kvorum_proto.staged_file import staged_file
 
 VALID_LINE = '{"key": "a", "value": "1"}\n'
 ENTRIES = [Entry("größe".encode(), b"\xff"), Entry(b"empty", b"")]
@@ -228,7 +229,7 @@ def test_partial_file_is_deleted_only_if_abandoned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(os, "O_TMPFILE", raising=False)
-    with new_file(tmp_path / "slow", force=False):
+    with staged_file(tmp_path / "slow", tmp_path, os.replace):
         (tmp_path / ".kvorum-0123.part").touch()
         (tmp_path / ".download.part").touch()
         for file in tmp_path.iterdir():
