@@ -19,8 +19,10 @@ import keyword
 import math
 import os
 import re
+import warnings
 from collections import UserDict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
@@ -196,18 +198,29 @@ def open_client(
     balancing = chosen.balancing or os.environ.get(BALANCING_VARIABLE) or BALANCING[0]
     transport = chosen.transport or os.environ.get(TRANSPORT_VARIABLE) or TRANSPORTS[0]
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # errors are reported by the CLI
-    return AsyncClient(
-        endpoints or chosen.endpoints_or_default,
-        timeout=chosen.timeout_seconds,
-        balancing=cast("Balancing", balancing),  # the client validates the value
-        transport=cast("Transport", transport),
-        tls=tls,
-        user=user,
-        password=password,
-        password_file=password_file,
-        namespace=chosen.namespace_or_default or None,
-        tracing=False,
-    )
+    with _warnings_as_notes():
+        return AsyncClient(
+            endpoints or chosen.endpoints_or_default,
+            timeout=chosen.timeout_seconds,
+            balancing=cast("Balancing", balancing),  # the client validates the value
+            transport=cast("Transport", transport),
+            tls=tls,
+            user=user,
+            password=password,
+            password_file=password_file,
+            namespace=chosen.namespace_or_default or None,
+            tracing=False,
+        )
+
+
+@contextmanager
+def _warnings_as_notes() -> Iterator[None]:
+    with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
+        try:
+            yield
+        finally:  # a warning may explain the error
+            for warning in caught:
+                write_note(f"warning: {warning.message}")
 
 
 def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:

@@ -17,7 +17,8 @@ def read_password_file(path: str | os.PathLike[str]) -> str:
         with open(expand_home(name, lambda _: None), "rb") as file:
             return read_password_from(file, name)
     except OSError as error:
-        raise ValueError(f"cannot read {name}: {error.strerror or error}") from None
+        shown = name if name.isprintable() else repr(name)
+        raise ValueError(f"cannot read {shown}: {error.strerror or error}") from None
 
 
 def read_password_from(file: BinaryIO, name: str) -> str:

@@ -19,6 +19,7 @@ from typing import NoReturn
 
 from kvorum_proto.agreement import PROTOCOLS
 from kvorum_proto.amounts import amount_of, parse_amount, unit_of
+from kvorum_proto.stray_characters import variable_warnings
 from kvorum_proto.user_files import decode_text, expand_home
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import (
@@ -226,6 +227,8 @@ def _from_environment(
     """
     names = {variable_of(name): name for name in [*_OPTIONS, "config"]}
     given: dict[str, _RawValue] = {}
+    for warning in variable_warnings(environment, names):
+        warn(warning)
     for variable, value in environment.items():
         if variable in names:
             given[names[variable]] = _RawValue(variable, value)
