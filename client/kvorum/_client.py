@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from importlib.util import find_spec
 from types import TracebackType
@@ -18,15 +19,24 @@ from kvorum._cluster.users import UserMethods
 from kvorum._core.balancing import Balancing
 from kvorum._core.endpoints import endpoints_of
 from kvorum._errors import ClientClosed, InvalidRequest
+from kvorum._io import default_clients
 from kvorum._io.caller import Caller
 from kvorum._io.channel import Transport
-from kvorum._io.connector import Security, tls_of
+from kvorum._io.connector import CA_VARIABLE, CERTIFICATE_VARIABLE, KEY_VARIABLE, Security, tls_of
 from kvorum._io.environment import Environment
 from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
-from kvorum._io.login import Login, login_of
+from kvorum._io.login import (
+    PASSWORD_FILE_VARIABLE,
+    PASSWORD_VARIABLE,
+    TOKEN_VARIABLE,
+    USER_VARIABLE,
+    Login,
+    login_of,
+)
 from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._io.relays import Relays
 from kvorum._io.tracing import SpanTarget, traced
+from kvorum._io.user_warning import warn_application
 from kvorum._kv.browsing import BrowsingMethods
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
@@ -35,8 +45,30 @@ from kvorum._transactions.revert import RevertMethods
 from kvorum._typed.client import TypedBase, TypedClient
 from kvorum._typed.values import Codec
 from kvorum._types import Bytes, Duration
+from kvorum_proto.net.endpoints import Endpoint
+from kvorum_proto.net.tls import Tls
+from kvorum_proto.stray_characters import stray_character_warning, variable_warnings
 
 T = TypeVar("T")
+
+SECURITY_VARIABLES = (
+    CA_VARIABLE,
+    CERTIFICATE_VARIABLE,
+    KEY_VARIABLE,
+    USER_VARIABLE,
+    PASSWORD_VARIABLE,
+    PASSWORD_FILE_VARIABLE,
+    TOKEN_VARIABLE,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Target:
+    """The cluster that a client connects to."""
+
+    endpoints: tuple[Endpoint, ...]
+    cluster_id: bytes = b""
+    tls: Tls | None = None
 
 
 # `Optimistic.update` records the span of `update`. The other excluded methods are not requests.
@@ -146,37 +178,46 @@ class AsyncClient(
         tracing: bool = True,
     ) -> None:
         timeout = as_seconds(timeout)
-        if not timeout > 0:
-            raise InvalidRequest(f"timeout is {timeout}; it must be a positive number of seconds")
-        if balancing not in get_args(Balancing):
-            choices = ", ".join(map(repr, get_args(Balancing)))
-            raise InvalidRequest(f"balancing is {balancing!r}; it must be one of {choices}")
-        _check_transport(transport)
-        if isinstance(cluster_id, str):
-            cluster_id = _parse_cluster_id(cluster_id)
-        parsed = endpoints_of(endpoints, self._variables)
-        caller_type, environment = self._caller_type(namespace), self._environment
-        seconds, cluster, security = timeout, cluster_id or b"", tls_of(tls, self._variables)
+        _check_options(timeout, balancing, transport)
+        cluster_id = _parse_cluster_id(cluster_id) if isinstance(cluster_id, str) else cluster_id
+        if endpoints is None and default_clients.redirects:
+            # The certificate and password files need not exist where the tests run.
+            target, login = _Target(default_clients.redirects[-1]), None
+        else:
+            for warning in variable_warnings(self._variables, SECURITY_VARIABLES):
+                warn_application(warning)
+            parsed = endpoints_of(endpoints, self._variables)
+            target = _Target(parsed, cluster_id or b"", tls_of(tls, self._variables))
+            login = login_of(user, password, token, self._variables, password_file)
+        caller_type, environment, seconds = self._caller_type(namespace), self._environment, timeout
 
-        def new_caller(login: Login | None) -> Caller:
+        def caller_for(target: _Target, login: Login | None) -> Caller:
             relays = Relays()
             caller = caller_type(
-                parsed,
+                target.endpoints,
                 timeout=seconds,
-                cluster_id=cluster,
+                cluster_id=target.cluster_id,
                 sessions=sessions,
                 balancing=balancing,
-                environment=environment.over(transport, security, login, relays),
+                environment=environment.over(transport, target.tls, login, relays),
             )
             relays.dispatcher = caller.dispatcher
             caller.follower_reads = follower_reads
             if tracing:
-                caller.span_target = SpanTarget.of(parsed, caller.name_prefix)
+                caller.span_target = SpanTarget.of(target.endpoints, caller.name_prefix)
             return caller
 
-        super().__init__(
-            new_caller(login_of(user, password, token, self._variables, password_file))
-        )
+        def redirected_caller() -> Caller:
+            return caller_for(_Target(default_clients.redirects[-1]), None)
+
+        def new_caller(login: Login | None) -> Caller:
+            if endpoints is not None:
+                return caller_for(target, login)
+            caller = redirected_caller() if default_clients.redirects else caller_for(target, login)
+            default_clients.callers[caller] = redirected_caller
+            return caller
+
+        super().__init__(new_caller(login))
         self._new_caller, self._transport = new_caller, transport
 
     def _copy(self) -> Self:
@@ -259,6 +300,10 @@ class AsyncClient(
     def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:
         if namespace is None:
             return Caller
+        if isinstance(namespace, str) and (
+            warning := stray_character_warning(f"the namespace {namespace!r}", namespace)
+        ):
+            warn_application(warning)
         return partial(NamespacedCaller, namespace)
 
 
@@ -272,7 +317,12 @@ def _parse_cluster_id(text: str) -> bytes:
         ) from None
 
 
-def _check_transport(transport: str) -> None:
+def _check_options(timeout: float, balancing: str, transport: str) -> None:
+    if not timeout > 0:
+        raise InvalidRequest(f"timeout is {timeout}; it must be a positive number of seconds")
+    if balancing not in get_args(Balancing):
+        choices = ", ".join(map(repr, get_args(Balancing)))
+        raise InvalidRequest(f"balancing is {balancing!r}; it must be one of {choices}")
     if transport not in get_args(Transport):
         choices = ", ".join(map(repr, get_args(Transport)))
         raise InvalidRequest(f"transport is {transport!r}; it must be one of {choices}")

@@ -1,14 +1,15 @@
 """The pytest plugin of kvorum: fixtures that run real nodes.
 
 pytest loads this module in every project that has kvorum installed. It is therefore outside the
-`kvorum` package, and imports that package only when a test uses a fixture.
+`kvorum` package, and imports that package only when a test uses a fixture or the project sets
+`kvorum_redirect`.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -25,8 +26,75 @@ _CLUSTERS = pytest.StashKey[list[tuple[str, "Cluster"]]]()
 """The clusters that a test uses, each with the name of its fixture."""
 
 
+class _Redirect:
+    """The part of the plugin that is registered only if `kvorum_redirect` is set.
+
+    It overrides the client fixtures, because a namespace for each test would hide the keys of the
+    redirected clients. A rollback separates the tests instead.
+    """
+
+    def __init__(self, stack: ExitStack) -> None:
+        from kvorum.testing import Cluster, ClusterError
+        from kvorum.testing._clients import probe_client
+        from kvorum.testing._redirect import redirect_clients
+
+        try:
+            self.node = stack.enter_context(Cluster(nodes=1))
+        except ClusterError as error:
+            raise pytest.UsageError(f"kvorum_redirect: {error}") from None
+        endpoints = self.node.endpoints
+        self._client = stack.enter_context(probe_client(endpoints, CLIENT_TIMEOUT_SECONDS))
+        stack.enter_context(_variables_for(self.node, keep_namespace=False))
+        stack.enter_context(redirect_clients(endpoints))
+
+    @pytest.fixture(autouse=True)
+    def _kvorum_rollback(self) -> Iterator[None]:
+        from kvorum.testing._rollback import rolled_back
+
+        # The application may have loaded an environment file since the session started.
+        with _variables_for(self.node, keep_namespace=True), rolled_back(self._client):
+            yield
+
+    @pytest.fixture
+    def kvorum_client(
+        self, request: pytest.FixtureRequest, kvorum_node: Cluster
+    ) -> Iterator[Client]:
+        """A blocking kvorum Client on the shared node."""
+        namespace = _chosen_namespace(request)
+        with kvorum_node.client(namespace=namespace, timeout=CLIENT_TIMEOUT_SECONDS) as client:
+            yield client
+
+    @pytest.fixture
+    def kvorum_async_client(
+        self, request: pytest.FixtureRequest, kvorum_node: Cluster
+    ) -> Iterator[AsyncClient]:
+        """A kvorum AsyncClient on the shared node."""
+        yield from _async_client(kvorum_node, _chosen_namespace(request))
+
+
+_REDIRECT = pytest.StashKey[_Redirect]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Register the `kvorum_redirect` setting."""
+    parser.addini(
+        "kvorum_redirect",
+        "connect every kvorum client without explicit endpoints to a test node",
+        type="bool",
+        default=False,
+    )
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]:
+    """Start the redirect before `conftest.py` or pytest-django imports the application."""
+    _start_redirect(early_config)
+    yield
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Register the `kvorum_cluster` marker."""
+    _start_redirect(config)  # a plugin that `conftest.py` loads misses the earlier hook
     config.addinivalue_line(
         "markers",
         "kvorum_cluster(nodes=3, partitions=1, options=()): configure the kvorum_cluster fixture",
@@ -45,13 +113,16 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 
 
 @pytest.fixture(scope="session")
-def kvorum_session_node() -> Iterator[Cluster]:
+def kvorum_session_node(pytestconfig: pytest.Config) -> Iterator[Cluster]:
     """A kvorum cluster of one node that runs until the test session ends.
 
     Use it in fixtures with a module or session scope. It does not change environment variables.
     """
-    with _start_cluster(nodes=1) as cluster:
-        yield cluster
+    if _REDIRECT in pytestconfig.stash:
+        yield pytestconfig.stash[_REDIRECT].node
+    else:
+        with _start_cluster(nodes=1) as cluster:
+            yield cluster
 
 
 @pytest.fixture
@@ -82,12 +153,7 @@ def kvorum_client(kvorum_node: Cluster, kvorum_namespace: str) -> Iterator[Clien
 @pytest.fixture
 def kvorum_async_client(kvorum_node: Cluster, kvorum_namespace: str) -> Iterator[AsyncClient]:
     """A kvorum AsyncClient on the shared node, confined to this test's own key prefix."""
-    from kvorum.testing._clients import close_from_sync_code
-
-    # The fixture is synchronous, so that it works with every asyncio plugin, mode and loop scope.
-    client = kvorum_node.async_client(namespace=kvorum_namespace, timeout=CLIENT_TIMEOUT_SECONDS)
-    yield client
-    close_from_sync_code(client)
+    yield from _async_client(kvorum_node, kvorum_namespace)
 
 
 @pytest.fixture
@@ -103,6 +169,29 @@ def kvorum_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         yield cluster
 
 
+def _async_client(node: Cluster, namespace: str | None) -> Iterator[AsyncClient]:
+    from kvorum.testing._clients import close_from_sync_code
+
+    # The fixture is synchronous, so that it works with every asyncio plugin, mode and loop scope.
+    client = node.async_client(namespace=namespace, timeout=CLIENT_TIMEOUT_SECONDS)
+    yield client
+    close_from_sync_code(client)
+
+
+def _chosen_namespace(request: pytest.FixtureRequest) -> str | None:
+    if "kvorum_namespace" in request.fixturenames:
+        return str(request.getfixturevalue("kvorum_namespace"))
+    return os.environ.get("KVORUM_NAMESPACE") or None
+
+
+def _start_redirect(config: pytest.Config) -> None:
+    if config.getini("kvorum_redirect") and _REDIRECT not in config.stash:
+        stack = ExitStack()
+        config.add_cleanup(stack.close)
+        config.stash[_REDIRECT] = _Redirect(stack)
+        config.pluginmanager.register(config.stash[_REDIRECT])
+
+
 def _start_cluster(*args: Any, **kwargs: Any) -> Cluster:
     """Start a test cluster. If that fails, fail the test with the reason and no traceback."""
     from kvorum.testing import Cluster, ClusterError
@@ -116,14 +205,27 @@ def _start_cluster(*args: Any, **kwargs: Any) -> Cluster:
 
 @contextmanager
 def _use_in_test(request: pytest.FixtureRequest, cluster: Cluster) -> Iterator[None]:
-    """Make `cluster` the default cluster of the current test, and show its logs if the test fails.
+    """Make `cluster` the default cluster of the current test, and show its logs on failure."""
+    from kvorum.testing._redirect import redirect_clients, warn_about_other_clusters
 
-    During the `with` block, KVORUM_ENDPOINTS holds the cluster's addresses and all other KVORUM_*
-    environment variables are unset.
-    """
     request.node.stash.setdefault(_CLUSTERS, []).append((request.fixturename, cluster))
+    redirect = request.config.stash.get(_REDIRECT, None)
+    with ExitStack() as stack:
+        if redirect is None:
+            stack.enter_context(_variables_for(cluster, keep_namespace=False))
+            stack.enter_context(warn_about_other_clusters(cluster.endpoints))
+        elif cluster is not redirect.node:
+            stack.enter_context(_variables_for(cluster, keep_namespace=True))
+            stack.enter_context(redirect_clients(cluster.endpoints))
+        yield
+
+
+@contextmanager
+def _variables_for(cluster: Cluster, *, keep_namespace: bool) -> Iterator[None]:
+    """Set KVORUM_ENDPOINTS to the addresses of `cluster`, and unset other KVORUM_* variables."""
     with pytest.MonkeyPatch.context() as environment:
         for name in [name for name in os.environ if name.startswith("KVORUM_")]:
-            environment.delenv(name)
+            if not (keep_namespace and name == "KVORUM_NAMESPACE"):
+                environment.delenv(name)
         environment.setenv("KVORUM_ENDPOINTS", cluster.endpoints)
         yield

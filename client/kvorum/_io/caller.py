@@ -71,6 +71,7 @@ class Caller:
         balancing: Balancing,
         environment: Environment,
     ) -> None:
+        self.endpoints = tuple(endpoints)
         self.timeout = timeout
         self.environment = environment
         self.dispatcher = Dispatcher(

@@ -42,6 +42,8 @@ class Connections:
         self.watches = self._make_watches()
         self.on_new_loop: Callable[[], None] = lambda: None
         """Called when the client moves to another event loop."""
+        self.on_use: Callable[[], None] | None = None
+        """Called before each request or watch, so that the pytest plugin can warn about it."""
         self.background_calls: set[asyncio.Future[Any]] = set()
         """The requests in flight whose results no task awaits. `close` waits briefly for them."""
         self._process = 0
@@ -58,6 +60,8 @@ class Connections:
 
         Raise `ClientClosed` if the client has been closed, or was inherited through a fork.
         """
+        if self.on_use is not None:
+            self.on_use()
         self._leave_closed_loop()
         pump = self._pump
         if pump is None:
@@ -75,6 +79,8 @@ class Connections:
 
         Raise `ClientClosed` if the client has been closed, or was inherited through a fork.
         """
+        if self.on_use is not None:
+            self.on_use()
         self._leave_closed_loop()
         pump = self._watch_pump
         if pump is None:

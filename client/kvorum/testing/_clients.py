@@ -3,13 +3,14 @@ credentials and TLS settings of a real cluster.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import closing
 from types import MappingProxyType
 
 from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
 from kvorum._core.log import SILENT
+from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
 
 
@@ -38,16 +39,20 @@ def probe_client(endpoints: str, timeout: float) -> Client:
 
 
 def close_from_sync_code(client: AsyncClient) -> None:
-    """Close an asyncio client from synchronous code. Use the client's most recent event loop, or a
-    temporary loop if that one is closed.
-    """
-    connections = client._caller.connections
+    """Close an asyncio client from synchronous code."""
+    close_on_own_loop(client._caller.connections, client.close)
+
+
+def close_on_own_loop(
+    connections: Connections, close: Callable[[], Coroutine[None, None, None]]
+) -> None:
+    """Run `close` on the event loop of `connections`, or on a temporary one if that is closed."""
     pump = connections._pump or connections._watch_pump
     if pump is None or pump.loop.is_closed():
         # Unlike asyncio.run, this does not replace the thread's current event loop.
         with closing(asyncio.new_event_loop()) as loop:
-            loop.run_until_complete(client.close())
+            loop.run_until_complete(close())
     elif pump.loop.is_running():
-        asyncio.run_coroutine_threadsafe(client.close(), pump.loop).result()
+        asyncio.run_coroutine_threadsafe(close(), pump.loop).result()
     else:
-        pump.loop.run_until_complete(client.close())
+        pump.loop.run_until_complete(close())

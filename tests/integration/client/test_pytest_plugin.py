@@ -9,12 +9,14 @@ from pathlib import Path
 import pytest
 
 import kvorum_pytest
+from kvorum.testing import Cluster
 from tests.kit.cluster import UNREACHABLE
 
 ROOT = Path(__file__).resolve().parents[3]
 GUIDE = (ROOT / "docs/guide/testing.md").read_text(encoding="utf-8")
 DEVELOPER = {"KVORUM_ENDPOINTS": UNREACHABLE, "KVORUM_TLS_CA": "missing.pem"}
 """The environment of a developer who also works with another cluster."""
+REDIRECT = ("-o", "kvorum_redirect=true")
 
 
 def run_pytest(directory: Path, source: str, *arguments: str) -> str:
@@ -48,7 +50,7 @@ def test_other(request):
 
 def test_guide_examples_pass_with_xdist(tmp_path: Path) -> None:
     blocks = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)
-    check_all_pass(tmp_path, "\n".join(blocks), "--numprocesses=2")
+    check_all_pass(tmp_path, "\n".join(blocks), "--numprocesses=2", *REDIRECT)
 
 
 ISOLATION = """
@@ -112,3 +114,120 @@ def test_every_fixture_is_prefixed_and_documented() -> None:
 def test_service_example_and_its_test_fit_in_80_lines() -> None:
     files = [ROOT / "docs/examples" / name for name in ("service.py", "test_service.py")]
     assert sum(len(file.read_text(encoding="utf-8").splitlines()) for file in files) <= 80
+
+
+APPLICATION = """
+import asyncio, os, kvorum
+from kvorum.limits import KvorumStorage
+
+kv, async_kv = kvorum.Client(timeout=30), kvorum.AsyncClient(timeout=30, namespace="async")
+storage = KvorumStorage(timeout=30)
+visits, jobs, texts = kv.counter("visits"), kv.queue("jobs"), kv.typed(kvorum.TEXT)
+kv.get("connect"), asyncio.run(async_kv.get("connect")), storage.check()
+
+@kv.lock("carts")
+def work(observer):
+    kv.delete_range(prefix="cart/")
+    texts.put("text", "written", ttl=600)
+    jobs.put("job")
+    assert (visits.add(), jobs.size(), storage.incr("hits", 600)) == (1, 1, 1)
+    assert asyncio.run(async_work(observer)) == 1
+    assert observer.get("text").text == "written"
+    assert observer.count(prefix="limits/") == observer.queue("jobs").size() == 1
+
+@async_kv.lock("work")
+async def async_work(observer):
+    assert {one.name for one in observer.locks()} == {b"carts", b"async/work"}
+    return await async_kv.increment("calls")
+"""
+
+REDIRECTED = """
+import os, kvorum, pytest, shop
+
+secured = kvorum.Client(tls="missing.pem", user="ann", password_file="missing", cluster_id="ab")
+secured.put_many({"cart/seed": "tea", "text": "seed"})
+secured.put("cart/expiring", "", ttl=600)
+view, later = shop.kv.view(key="text").__enter__(), []
+never_released = shop.kv.lock("never released")
+
+def test_first(kvorum_client):
+    shop.work(kvorum_client)
+    never_released.acquire()
+
+def test_without_fixtures():
+    assert [item.text for item in secured.scan()] == ["tea", "seed"]
+    assert secured.leases() == ()
+
+def test_own_cluster(kvorum_cluster):
+    later.append(kvorum.Client(timeout=30))
+    with kvorum_cluster.client(timeout=30) as observer:
+        shop.work(observer)
+    assert later[0].get("visits").text == "1"
+    secured.close()
+
+def test_shared_node_again(kvorum_client):
+    shop.work(kvorum_client)
+    view.wait_for()
+    assert view["text"].text == later[0].get("text").text == "written"
+    with pytest.raises(kvorum.ClientClosed):
+        secured.get("text")
+
+@pytest.mark.asyncio
+async def test_namespace(kvorum_async_client, kvorum_namespace):
+    await kvorum_async_client.put("key", "")
+    assert await shop.async_kv.count() == 0
+    assert shop.kv.get(f"{kvorum_namespace}/key")
+
+def test_explicit_endpoints():
+    with kvorum.Client(os.environ["REAL"], timeout=30) as real:
+        assert real.get("cart/real")
+"""
+
+
+@pytest.fixture
+def real(monkeypatch):
+    """A client of the cluster that the developer's environment names."""
+    with Cluster(nodes=1) as cluster, cluster.client(timeout=30) as kv:
+        monkeypatch.setenv("REAL", cluster.endpoints)
+        monkeypatch.setitem(DEVELOPER, "KVORUM_ENDPOINTS", cluster.endpoints)
+        kv.put("cart/real", "tea")
+        yield kv
+
+
+@pytest.mark.parametrize("connects_first", [False, True])
+def test_redirect_covers_module_level_objects(tmp_path, real, monkeypatch, connects_first):
+    (tmp_path / "shop.py").write_text(APPLICATION)
+    (tmp_path / "conftest.py").write_text("import shop")
+    if connects_first:
+        monkeypatch.delitem(DEVELOPER, "KVORUM_TLS_CA")
+    revision = real.current_revision()
+    check_all_pass(tmp_path, REDIRECTED, *REDIRECT, *(["-p", "shop"] if connects_first else []))
+    assert real.current_revision() == revision
+
+
+NOT_REDIRECTED = """
+import asyncio, os, kvorum, pytest
+
+kv, async_kv = kvorum.Client(tls=False), kvorum.AsyncClient(tls=False)
+explicit, counter = kvorum.Client(os.environ["REAL"], tls=False), kv.counter("visits")
+
+def test_warning(kvorum_client):
+    with pytest.warns(UserWarning, match="kvorum_redirect = true") as caught:
+        assert (counter.add(), counter.add()) == (1, 2)
+        assert asyncio.run(async_kv.get("cart/real"))
+    assert len(caught) == 2 and caught[0].filename == __file__
+
+def test_warning_as_error(kvorum_node):
+    for _ in range(2):
+        with pytest.raises(UserWarning, match=os.environ["REAL"]):
+            kv.delete("cart/real")
+    assert explicit.get("cart/real")
+
+def test_without_fixtures():
+    assert kv.get("cart/real")
+"""
+
+
+def test_earlier_client_without_redirect_warns_and_keeps_its_cluster(tmp_path, real):
+    check_all_pass(tmp_path, NOT_REDIRECTED)
+    assert real.get("visits").text == "2"

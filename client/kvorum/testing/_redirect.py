@@ -1,0 +1,82 @@
+"""Redirect the clients without explicit endpoints to a test cluster, or warn about their use.
+
+A client shares one `Caller` with all its recipes, so replacing the connections of that `Caller`
+redirects them too. The namespace must stay, because a recipe computes its keys when it is created.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from kvorum._core.endpoints import parse_endpoints
+from kvorum._io import default_clients
+from kvorum._io.caller import Caller
+from kvorum._io.user_warning import warn_application
+from kvorum.testing._clients import close_on_own_loop
+
+
+@contextmanager
+def redirect_clients(endpoints: str) -> Iterator[None]:
+    """Connect existing and new clients to `endpoints` during the block. Blocks can be nested.
+
+    The earlier connections stay open, so that their watches and views outlive the block.
+    """
+    default_clients.redirects.append(parse_endpoints(endpoints))
+    earlier = {
+        caller: _swap_connections(caller, new_caller())
+        for caller, new_caller in list(default_clients.callers.items())
+        if caller.connections.unusable is None
+    }
+    try:
+        yield
+    finally:
+        default_clients.redirects.pop()
+        for caller, new_caller in list(default_clients.callers.items()):
+            # A client that was created in the block moves to the enclosing block's cluster.
+            if caller in earlier or default_clients.redirects:
+                spare = earlier.get(caller) or new_caller()
+                if caller.connections.unusable is None:
+                    _swap_connections(caller, spare)
+                close_on_own_loop(spare.connections, spare.connections.close)
+
+
+def _swap_connections(caller: Caller, spare: Caller) -> Caller:
+    """Exchange everything that depends on the cluster, and return `spare`."""
+    spare.connections.on_new_loop = caller.connections.on_new_loop
+    caller.connections.on_new_loop = lambda: None
+    caller.endpoints, spare.endpoints = spare.endpoints, caller.endpoints
+    caller.environment, spare.environment = spare.environment, caller.environment
+    caller.dispatcher, spare.dispatcher = spare.dispatcher, caller.dispatcher
+    caller.connections, spare.connections = spare.connections, caller.connections
+    return spare
+
+
+@contextmanager
+def warn_about_other_clusters(endpoints: str) -> Iterator[None]:
+    """Warn if the block uses an existing client whose default endpoints are not `endpoints`."""
+    with ExitStack() as stack:
+        for caller in list(default_clients.callers):
+            if caller.endpoints != parse_endpoints(endpoints):
+                stack.enter_context(_warn_on_use(caller))
+        yield
+
+
+@contextmanager
+def _warn_on_use(caller: Caller) -> Iterator[None]:
+    def warn() -> None:
+        if asyncio.current_task() is None:  # a timer, such as that of a lease renewal
+            return
+        warn_application(
+            "this kvorum client was created before the test's fixtures, so it uses "
+            f"{','.join(map(str, caller.endpoints))} instead of the test cluster; set "
+            "'kvorum_redirect = true' in the pytest configuration, or give the client explicit "
+            "endpoints"
+        )
+        # Not reached if warnings are errors, so every request then fails before it is sent.
+        caller.connections.on_use = None
+
+    caller.connections.on_use = warn
+    try:
+        yield
+    finally:
+        caller.connections.on_use = None

@@ -1,0 +1,80 @@
+"""Settings with invisible characters, and backups to a path."""
+
+import io
+
+import pytest
+
+from kvorum import AsyncClient, InvalidRequest
+from kvorum.testing import Cluster
+from kvorum_cli.main import run
+from kvorum_proto.stray_characters import variable_warnings
+from kvorum_server.options import load
+
+
+@pytest.fixture(scope="module")
+def node():
+    with Cluster(nodes=1) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("name", ["shop\r", "shop\n", "shop ", "\ufeffshop"])
+def test_namespace_with_stray_character_warns_and_keeps_its_data(node, name, monkeypatch, capsys):
+    character = repr(name.replace("shop", ""))
+    with node.client(namespace=name.encode()) as kv:
+        kv.put("key", "kept")
+    with pytest.warns(UserWarning, match="namespace") as caught, node.client(namespace=name) as kv:
+        assert kv.get("key").text == "kept"
+    assert character in str(caught[0].message)
+    monkeypatch.setenv("KVORUM_NAMESPACE", name)
+    assert run(["--endpoints", node.endpoints, "get", "key"]) == 0
+    output, note = capsys.readouterr()
+    assert (output.strip(), character in note, note.count("\n")) == ("kept", True, 1)
+
+
+def test_password_with_carriage_return_warns_without_showing_it(node, monkeypatch):
+    monkeypatch.setenv("KVORUM_USER", "ann")
+    monkeypatch.setenv("KVORUM_PASSWORD", "secret\r")
+    with pytest.warns(UserWarning, match="KVORUM_PASSWORD ends with a carriage return") as caught:
+        AsyncClient(node.endpoints)
+    assert "secret" not in str(caught[0].message)
+    assert variable_warnings({"KVORUM_PASSWORD": " secret "}, ["KVORUM_PASSWORD"]) == []
+
+
+@pytest.mark.parametrize("name", ["TLS_CA", "PASSWORD_FILE", "BALANCING", "TRANSPORT"])
+def test_cli_error_names_carriage_return(node, name, monkeypatch, capsys):
+    monkeypatch.setenv("KVORUM_USER", "ann")
+    monkeypatch.setenv("KVORUM_PASSWORD", "secret")
+    monkeypatch.setenv(f"KVORUM_{name}", "value\r")
+    assert run(["--endpoints", node.endpoints, "get", "key"]) != 0
+    assert "\\r" in capsys.readouterr().err
+
+
+def test_data_directory_with_carriage_return_warns_and_is_kept():
+    warnings = []
+    config = load([], {"KVORUM_DATA": "data\r"}, warnings.append)
+    assert config.data.name == "data\r"
+    assert warnings[0].startswith("KVORUM_DATA ends with a carriage return")
+
+
+def test_backup_replaces_path_only_when_complete(node, tmp_path):
+    path = tmp_path / "backup.kvb"
+    path.write_text("earlier")
+    with node.client(timeout=30) as kv:
+        with pytest.raises(InvalidRequest):
+            kv.backup(path, source="unknown")
+        assert [file.read_text() for file in tmp_path.iterdir()] == ["earlier"]
+        for given in (path, str(path)):
+            assert kv.backup(given).size_bytes == path.stat().st_size
+    assert path.stat().st_mode & 0o777 == 0o600
+    assert run(["backup", "inspect", str(path)]) == 0
+
+
+def test_backup_rejects_unusable_destination(node, tmp_path):
+    with node.client() as kv:
+        with pytest.raises(OSError, match="not a regular file"):
+            kv.backup(tmp_path)
+        with pytest.raises(FileNotFoundError, match="missing does not exist"):
+            kv.backup(tmp_path / "missing" / "backup.kvb")
+        for file in (None, io.StringIO()):
+            with pytest.raises(TypeError, match="give a path"):
+                kv.backup(file)
