@@ -38,6 +38,7 @@ from typing import (
 from kvorum._core.scan import Paged
 from kvorum._errors import ClientClosed, KvorumError
 from kvorum._io.loop_thread import LoopCall, LoopThread, in_caller
+from kvorum._io.owner import Owner
 from kvorum._io.process import INHERITED, current_process
 from kvorum._operations import as_seconds
 from kvorum._types import Duration
@@ -54,6 +55,9 @@ W = TypeVar("W")
 
 class Blocking(Generic[A_co]):
     """Base class of the wrappers that give an async SDK object a blocking interface."""
+
+    _has_owner = False
+    """Whether the object is a lock, whose methods depend on the caller."""
 
     def __init__(self, original: A_co, thread: LoopThread) -> None:
         self._original = original
@@ -90,6 +94,25 @@ class Blocking(Generic[A_co]):
     def _state(self) -> Self:
         """Return the twin whose properties apply in this process."""
         return self._local()
+
+    def _bind(
+        self,
+        method: Callable[..., T],
+        args: Iterable[object],
+        kwargs: dict[str, Any],
+        *,
+        acquires: bool = False,
+    ) -> Callable[[], T]:
+        """Return a call of the async object's `method`, for the event loop's thread."""
+        call = functools.partial(method, self._original, *args, **kwargs)
+        if not self._has_owner and "holding" not in kwargs:
+            return call
+        # The loop's thread cannot see the caller's stack, and gets only a copy of its context.
+        # Recording the owner first means that no signal can leave a hold unrecorded.
+        owner = Owner()
+        if acquires:
+            owner.record()
+        return functools.partial(owner.run, call)
 
     def _release_inherited(self) -> bool:
         """Release the object if it is inherited and that needs no call. Return whether it did."""
@@ -133,7 +156,7 @@ def _derived(
         given = [_for_loop(value) for value in args]
         named = {key: _for_loop(value) for key, value in kwargs.items()}
         local = self._activate() if acquires else self._local()
-        return run(local, functools.partial(method, local._original, *given, **named))
+        return run(local, local._bind(method, given, named, acquires=acquires))
 
     return functools.update_wrapper(call, method)
 
@@ -190,7 +213,7 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
         try:
             if self._release_inherited():
                 return cast("T", None)
-            pending = self._thread.call(functools.partial(method, self._original, *args, **kwargs))
+            pending = self._thread.call(self._bind(method, args, kwargs))
             # A finalizer in the loop's thread or at interpreter exit cannot wait.
             if self._thread.is_current or sys.is_finalizing():
                 self._thread.post(pending.begin)
@@ -199,8 +222,7 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
             return pending.answer()
         except BaseException as failure:
             if pending is None:
-                bound_method = functools.partial(method, self._original, *args, **kwargs)
-                pending = self._thread.call(bound_method)
+                pending = self._thread.call(self._bind(method, args, kwargs))
             if not pending.is_over:
                 try:
                     # must be the first call; see `LoopThread.run`
@@ -408,7 +430,8 @@ class BlockingContext(Blocking[C_co]):
         def leave() -> Coroutine[Any, Any, bool | None]:
             return local._original.__aexit__(*_interrupted())
 
-        local._thread.run(local._original.__aenter__, leave)
+        enter = local._bind(type(local._original).__aenter__, (), {}, acquires=True)
+        local._thread.run(enter, leave)
         block.has_entered = True  # no calls after this point: a signal could interrupt them
         return self
 

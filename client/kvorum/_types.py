@@ -11,11 +11,17 @@ from datetime import datetime, timedelta
 from typing import Any, Literal, TypeAlias, TypeVar, Union
 
 from kvorum._errors import DecodeError
+from kvorum._interrupts import is_interrupt
 
 T = TypeVar("T")
 
 Bytes: TypeAlias = str | bytes
 """A key, value or name. A `str` is encoded as UTF-8."""
+
+MaybeNone: TypeAlias = Any
+"""Marks a result that is None only if the caller chooses so. As in typeshed, type checkers treat
+`int | MaybeNone` as an `int`, and allow a check for None without requiring it.
+"""
 
 Duration: TypeAlias = float | timedelta
 """A length of time: a number of seconds, or a `timedelta`."""
@@ -31,6 +37,8 @@ def decode_value(key: bytes, value: bytes, decode: Callable[[bytes], T]) -> T:
     try:
         return decode(value)
     except Exception as error:
+        if is_interrupt(error):
+            raise
         reason = " ".join(str(error).split())
         raise DecodeError(
             f"cannot decode the value of {key!r}: {type(error).__name__}: {reason}", key

@@ -124,8 +124,12 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
         raise Stop(Exit.CONFLICT, f"cannot acquire {title}: it is held by {await _holder(wanted)}")
     try:
         yield wanted
+        was_held = wanted.held
     finally:
         await wanted.release()
+    # A break since the last renewal shows only in the result of the release.
+    if was_held and wanted.lost.is_set():
+        raise Stop(Exit.LOST, f"{title} was broken while the command was running")
 
 
 async def _holder(lock: Lock) -> str:

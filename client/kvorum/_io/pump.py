@@ -54,6 +54,8 @@ instead of at the end of the event loop iteration.
 The leader can then process these requests while the application creates more. Otherwise the leader
 and the client would each be idle half of the time.
 """
+SHUTDOWN_SECONDS = 0.1
+"""How long a pump stays idle after the application has cancelled one of its tasks."""
 STALL_SECONDS = 0.25
 """The event loop counts as stalled if a callback runs more than this many seconds after its
 scheduled time.
@@ -206,6 +208,7 @@ class Pump(Generic[Frame]):
         self._flush_due = self._has_head_start = False
         self._flush_due_at = 0.0
         self._ran_at = 0.0
+        self._is_paused = False
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -262,7 +265,7 @@ class Pump(Generic[Frame]):
     def _flush(self) -> None:
         """Send the pending frames, open and close streams, and schedule the next wake-up."""
         self._flush_due = self._has_head_start = False
-        if self._is_stopped:
+        if self._is_stopped or self._is_paused:
             return
         core = self._core
         self._check_for_stall(self._flush_due_at)
@@ -310,6 +313,16 @@ class Pump(Generic[Frame]):
         if now - since > STALL_SECONDS:
             self._core.stalled(since, now)
 
+    def _pause(self) -> None:
+        # `asyncio.run` cancels all tasks once before it closes the loop. A new connection, for
+        # example for the cleanup of a cancelled waiter, would be destroyed with a warning.
+        def resume() -> None:
+            self._is_paused = False
+            self._flush()
+
+        self._is_paused = True
+        self.loop.call_later(SHUTDOWN_SECONDS, resume)
+
     # --- One link ---
 
     async def _serve(self, link: Link) -> None:
@@ -346,6 +359,10 @@ class Pump(Generic[Frame]):
             reason = "did not complete the handshake in time"
         except (DecodeError, ProtocolViolation, InvalidRequest) as violation:
             reason = f"violated the protocol: {violation}"
+        except asyncio.CancelledError:
+            if not (self._is_stopped or link.unwanted):
+                self._pause()
+            raise
         finally:
             if connection is not None:
                 connection.deliver_to(None)

@@ -12,8 +12,8 @@ by checking a fencing token.
 """
 
 import asyncio
-import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Literal
 
 from kvorum._errors import InvalidRequest, KvorumError
@@ -23,21 +23,37 @@ from kvorum._io.loop_thread import is_for_thread
 class Loss(asyncio.Event):
     """An event that is set when a lock or lease is lost. The thread-safe `is_set` reports an expiry
     even before the timer has fired, for example while the event loop is blocked.
+
+    Unlike its base class, it works in successive event loops. `resume` restarts the renewals that
+    detect a loss, in case `wait` is the first use of the client in a new loop.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, resume: Callable[[], None]) -> None:
         super().__init__()
-        self._process = os.getpid()
+        self._resume = resume
+        self._waiting: list[asyncio.Future[None]] = []
         self.reason: Callable[[], str | None] = lambda: None
         """A thread-safe function that returns why the lease is lost, or None while it is held."""
 
     def is_set(self) -> bool:
         return super().is_set() or self.reason() is not None
 
+    def set(self) -> None:
+        super().set()
+        for waiter in self._waiting:
+            with suppress(asyncio.InvalidStateError, RuntimeError):  # done, or its loop is closed
+                waiter.set_result(None)
+
     async def wait(self) -> Literal[True]:
-        if os.getpid() != self._process and self.is_set():
-            return True  # a forked child has no timer that sets the event
-        return await super().wait()
+        if not self.is_set():
+            self._resume()
+            waiter = asyncio.get_running_loop().create_future()
+            self._waiting.append(waiter)
+            try:
+                await waiter
+            finally:
+                self._waiting.remove(waiter)
+        return True
 
 
 class LossGuard:
@@ -45,13 +61,15 @@ class LossGuard:
     also cancels its task. Blocks may nest.
     """
 
-    def __init__(self, error: type[KvorumError], name: str, *, cancel: bool) -> None:
+    def __init__(
+        self, error: type[KvorumError], name: str, resume: Callable[[], None], *, cancel: bool
+    ) -> None:
         if cancel and is_for_thread():
             raise InvalidRequest(
                 "cancel_on_loss can only cancel an asyncio task; in a thread, check the 'lost' "
                 "attribute instead"
             )
-        self.lost = Loss()
+        self.lost = Loss(resume)
         self._error = error
         self._name = name
         self._cancel = cancel
@@ -62,16 +80,23 @@ class LossGuard:
         self._cancelling = 0
         self._has_cancelled = False
 
-    def reset(self, reason: Callable[[], str | None]) -> None:
+    def reset(self, reason: Callable[[], str | None]) -> Callable[[str], None]:
         """Clear the `lost` event and start monitoring a lock or lease that has just been acquired.
 
         `reason` is a function that returns why the lock or lease is lost, or None while it is held.
+        Return a version of `lose` that has no effect after the next `reset`.
         """
         self.lost.clear()
         self.lost.reason = reason
         self._reason = ""
         self._depth = 0
         self._has_cancelled = False
+
+        def lose(message: str) -> None:
+            if self.lost.reason is reason:
+                self.lose(message)
+
+        return lose
 
     def enter(self) -> None:
         """Record that the current task has entered an `async with` block that holds a lock or
@@ -109,9 +134,7 @@ class LossGuard:
                 return None if was_cancelled else self.failure()
         return self.failure() if error is None else None
 
-    def failure(self) -> KvorumError:
+    def failure(self, reason: str | None = None) -> KvorumError:
         """Return the exception that reports the lost lock or lease."""
-        return self._error(
-            f"{self._name} was lost: {self._reason or self.lost.reason()}; this client no longer "
-            "holds it"
-        )
+        reason = reason or self._reason or self.lost.reason()
+        return self._error(f"{self._name} was lost: {reason}; this client no longer holds it")

@@ -15,6 +15,7 @@ from typing import Self, SupportsIndex
 from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attribute, releasing
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
 from kvorum._errors import InvalidRequest, LeaseExists, LeaseLost
+from kvorum._io.loop_lock import LoopLock
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.lease_keeper import INHERITED, LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.reentry_check import ReentryCheck
@@ -41,11 +42,11 @@ class Lease:
     def __init__(self, leases: LeaseKeeper, *, ttl: Duration, cancel_on_loss: bool) -> None:
         self._leases = leases
         self._ttl_ms = as_ttl_ms(ttl)
-        self._guard = LossGuard(LeaseLost, "the lease", cancel=cancel_on_loss)
+        self._guard = LossGuard(LeaseLost, "the lease", leases.resume, cancel=cancel_on_loss)
         self._reentry = ReentryCheck(
             "the lease is already in use; create one for each 'async with'"
         )
-        self._granting = asyncio.Lock()
+        self._granting = LoopLock()
         self._parts: dict[int, KeptAliveLease] = {}
         self._unconfirmed: set[int] = set()
         """Groups that may have granted the lease, but whose response was lost."""
@@ -141,7 +142,7 @@ class Lease:
         lost, or `InvalidRequest` outside its `async with` block.
         """
         if group not in self._parts:
-            async with self._granting:
+            async with self._granting.current():
                 if group not in self._parts and self._is_open:
                     await self._grant_part(group)
         if self.lost.is_set():

@@ -7,9 +7,10 @@ revocation is lost. Code that uses leases, such as a lock, can therefore be canc
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 
 from kvorum._core.results import LEASE, LEASE_KEEP_ALIVE, LEASE_REVOKE
-from kvorum._errors import ClientClosed, KvorumError
+from kvorum._errors import ClientClosed, KvorumError, LeaseNotFound, WrongLoop
 from kvorum._io.caller import Caller
 from kvorum._kv.renewal import KeptAliveLease, Renewals
 from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query, Submission
@@ -69,6 +70,8 @@ class LeaseKeeper:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._is_closed = False
+        self._revoking: dict[asyncio.Future[LeaseRevokeResult], tuple[int, int]] = {}
+        """The group and the lease of each revocation in flight."""
         caller.connections.on_new_loop = self._on_new_loop
 
     def is_renewing(self) -> bool:
@@ -138,13 +141,13 @@ class LeaseKeeper:
 
     def drop(
         self, kept_leases: Iterable[KeptAliveLease]
-    ) -> "dict[asyncio.Future[LeaseRevokeResult], int]":
-        """Stop renewing `kept_leases` and send their revocations. Return the group of each
+    ) -> "dict[asyncio.Future[LeaseRevokeResult], KeptAliveLease]":
+        """Stop renewing `kept_leases` and send their revocations. Return the lease of each
         future.
         """
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
         return {
-            future: kept_lease.group
+            future: kept_lease
             for kept_lease in kept
             if (future := self.revoke(kept_lease.group, kept_lease.lease)) is not None
         }
@@ -161,14 +164,17 @@ class LeaseKeeper:
         if not (revoking := self.drop(kept_leases)):
             return []
         await asyncio.wait(revoking, timeout=seconds)
-        return [
-            group
-            for future, group in revoking.items()
-            if future.done()
-            and not future.cancelled()
-            and future.exception() is None
-            and future.result().ending
-        ]
+        deleting = []
+        for future, kept_lease in revoking.items():
+            if not future.done() or future.cancelled():
+                continue
+            error = future.exception()
+            if isinstance(error, LeaseNotFound):
+                # A late response proves nothing: the lease may have expired after its last use.
+                kept_lease.was_missing = self.now() < kept_lease.expires_at
+            elif error is None and future.result().ending:
+                deleting.append(kept_lease.group)
+        return deleting
 
     def revoke(self, group: int, lease: int) -> "asyncio.Future[LeaseRevokeResult] | None":
         """Revoke `lease` in the background, even if it is unknown whether its grant succeeded.
@@ -177,9 +183,12 @@ class LeaseKeeper:
         """
         command = Submission()
         command.lease_revoke.lease = lease
-        return self.caller.send_and_forget(
-            self.caller.dispatcher.route(group), command, LEASE_REVOKE
-        )
+        route = self.caller.dispatcher.route(group)
+        future = self.caller.send_and_forget(route, command, LEASE_REVOKE)
+        if future is not None:
+            self._revoking[future] = (group, lease)
+            future.add_done_callback(self._revoking.pop)
+        return future
 
     def close(self) -> None:
         """Revoke all leases that this client renews. Report each one as lost to the lock or other
@@ -195,10 +204,21 @@ class LeaseKeeper:
 
     # --- Timer ---
 
+    def resume(self) -> None:
+        """Continue the renewals in the running event loop, if the previous one was closed."""
+        with suppress(WrongLoop):
+            self.caller.connections.check_loop()
+
     def _on_new_loop(self) -> None:
-        """Recreate the lease renewal timer after the client's previous event loop was closed."""
+        """Repeat the requests that were in flight when the previous event loop was closed."""
         self._timer = None
+        renewing = [kept for kept in self._renewals.kept_leases() if kept.is_renewing]
+        self._renewals.failed(renewing, self.now())
         self._set_timer()
+        # `asyncio.run` cancels the remaining waiters, but does not wait for their revocations.
+        revoking, self._revoking = self._revoking, {}
+        for group, lease in revoking.values():
+            self.revoke(group, lease)
 
     def _set_timer(self) -> None:
         """Set the event loop timer that triggers the next renewal or expiry check. All leases of

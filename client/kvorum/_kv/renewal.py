@@ -39,6 +39,7 @@ class KeptAliveLease:
         "lease",
         "renew_at",
         "ttl",
+        "was_missing",
     )
 
     def __init__(
@@ -50,6 +51,8 @@ class KeptAliveLease:
         self.ended = ended
         self.is_kept = False
         self.is_renewing = False
+        self.was_missing = False
+        """Whether the revocation found that another client had revoked the lease."""
         self.expires_at = 0.0
         self.renew_at = 0.0
         self.renewed(since)

@@ -163,7 +163,9 @@ class DoubleBarrier:
         self._parties = parties
         self._ttl_ms = as_ttl_ms(ttl)
         self._timeout = timeout
-        self._guard = LossGuard(LeaseLost, f"the membership in {name!r}", cancel=cancel_on_loss)
+        self._guard = LossGuard(
+            LeaseLost, f"the membership in {name!r}", client.leases.resume, cancel=cancel_on_loss
+        )
         self._reentry = ReentryCheck(
             "the barrier is already in use; create one object for each party"
         )
@@ -213,8 +215,7 @@ class DoubleBarrier:
             contender.abandon()
             raise
         self._contender, self._round = contender, state[contender.key]
-        self._guard.reset(contender.loss)
-        contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
+        contender.on_loss(self._guard.reset(contender.loss))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
         """Let the clients whose keys are listed in `parties` pass this barrier.

@@ -1,32 +1,15 @@
 """The internal client and the shared state of recipes (locks, elections, queues and so on)."""
 
 import asyncio
-from dataclasses import dataclass
 from weakref import WeakValueDictionary
 
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_keeper import LeaseKeeper
 from kvorum._operations import RecipeKey
-from kvorum._recipes.contender import Contender
+from kvorum._recipes.hold import Hold
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes, Item
-
-
-@dataclass(slots=True, eq=False, weakref_slot=True)
-class Hold:
-    """The record of one acquisition of a distributed lock.
-
-    Attributes:
-        owner: The task or thread that holds the distributed lock.
-        local_lock: The in-process lock on which tasks wait if they share one `Lock` object.
-        depth: How many times the owner has entered a reentrant lock.
-    """
-
-    contender: Contender
-    owner: object
-    local_lock: asyncio.Lock
-    depth: int = 0
 
 
 class Turn:
@@ -59,10 +42,8 @@ class RecipeClient(KeyValue):
         asyncio lock and the key's last known value. It is removed when the last update of the key
         ends.
         """
-        self.holds: dict[tuple[bytes, object], Hold] = {}
-        """The locks that this client holds, keyed by (the lock's key prefix, the task or thread
-        that holds the lock).
-        """
+        self.holds: dict[bytes, list[Hold]] = {}
+        """The unreleased holds of all `Lock` objects, by the lock's key prefix."""
         self.waiting: set[tuple[bytes, object]] = set()
         """The lock acquisitions that are in progress, as pairs of the lock's key prefix and the
         acquiring thread or task.

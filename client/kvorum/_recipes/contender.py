@@ -13,6 +13,7 @@ To leave the queue, the client revokes the lease, which deletes the key.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 from kvorum._core.results import TXN
@@ -38,15 +39,14 @@ TOKEN_DIGITS = 16
 class Contender:
     """A client's entry in a wait queue: a key with its own lease, and a fencing token."""
 
-    __slots__ = ("_leases", "ended", "kept_lease", "key", "seen", "token")
+    __slots__ = ("_leases", "_listeners", "_loss", "ended", "kept_lease", "key", "seen", "token")
 
     def __init__(
         self,
         leases: LeaseKeeper,
         written: PutResult,
         seen: Sequence[RangeResult],
-        kept_lease: KeptAliveLease,
-        ended: "asyncio.Future[str]",
+        keep: Callable[..., KeptAliveLease],
     ) -> None:
         self._leases = leases
         self.key = RecipeKey(written.key)
@@ -55,11 +55,11 @@ class Contender:
         """The results of the range reads in the txn that added this client to the wait queue. A
         lock uses them to find the clients that joined the queue earlier.
         """
-        self.kept_lease = kept_lease
-        self.ended = ended
-        """A future that completes if the lease is lost. Its result is a string that gives the
-        reason. Releasing the lease deliberately does not complete the future.
-        """
+        self._loss: str | None = None
+        self._listeners: list[Callable[[str], None]] = []
+        self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Completes if the lease is lost. Only the loop that joined the queue can await it."""
+        self.kept_lease = keep(ended=self._end)
 
     @property
     def is_held(self) -> bool:
@@ -69,11 +69,15 @@ class Contender:
     @property
     def remaining(self) -> float:
         """The seconds for which the lease is guaranteed to be valid without renewal."""
-        return 0.0 if self.ended.done() else self._leases.remaining(self.kept_lease)
+        return 0.0 if self._loss else self._leases.remaining(self.kept_lease)
 
     def loss(self) -> str | None:
         """Return why the lease was lost; None if it is valid or was released."""
-        return self.ended.result() if self.ended.done() else self._leases.overdue(self.kept_lease)
+        return self._loss or self._leases.overdue(self.kept_lease)
+
+    def on_loss(self, listener: Callable[[str], None]) -> None:
+        """Call `listener` with the reason if the lease is lost, also in a later event loop."""
+        self._listeners.append(listener)
 
     async def leave(self) -> None:
         """Revoke the lease, and wait until its key is deleted or the cluster is unreachable."""
@@ -81,6 +85,8 @@ class Contender:
         if groups := await self._leases.give_up(self.kept_lease):
             caller = self._leases.caller
             await wait_for_key_deletion(caller, self.kept_lease.lease, groups, caller.seconds(None))
+        if self.kept_lease.was_missing:
+            self.lose()
 
     def fence(self, key: bytes, token: int) -> Fence:
         """Return the fence of `key`, which was created with this lease at the revision `token`."""
@@ -95,15 +101,19 @@ class Contender:
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
-        """Mark this client's entry in a wait queue, such as that of a lock, as lost, and revoke the
-        entry's lease.
-
-        Call this after finding that the entry no longer exists in the cluster, for example because
-        its lease has expired.
-        """
+        """Mark the entry as lost, and revoke its lease."""
         self.abandon()
-        if not self.ended.done():
-            self.ended.set_result("its lease expired or was revoked")
+        self._end("its lease expired or was revoked")
+
+    def _end(self, reason: str) -> None:
+        if self._loss:
+            return
+        self._loss = reason
+        with suppress(RuntimeError):  # the future's loop is closed, so it has no waiters
+            self.ended.set_result(None)
+        # A listener may cancel the holder's task, which can be the one that is running now.
+        for listener in self._listeners:
+            asyncio.get_running_loop().call_soon(listener, reason)
 
 
 class NotEmpty(Exception):
@@ -147,7 +157,7 @@ async def send_grant(
     """
     caller = leases.caller
     group = (await caller.table("txn", None)).group_of(prefix)
-    loop = caller.connections.pump().loop
+    caller.connections.pump()
     since = leases.now()
     try:
         response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
@@ -166,14 +176,8 @@ async def send_grant(
             raise NotEmpty
         response = response.results[0].txn
     *seen, _, written = response.results
-    ended: asyncio.Future[str] = loop.create_future()
-
-    def end(reason: str) -> None:
-        with suppress(RuntimeError):  # the future's loop is closed, so it has no waiters
-            ended.set_result(reason)
-
-    kept_lease = leases.keep(group, lease, ttl=ttl_ms / 1000, since=since, ended=end)
-    return Contender(leases, written.put, [one.range for one in seen], kept_lease, ended), seen
+    keep = partial(leases.keep, group, lease, ttl=ttl_ms / 1000, since=since)
+    return Contender(leases, written.put, [result.range for result in seen], keep), seen
 
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:

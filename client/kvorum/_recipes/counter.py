@@ -12,15 +12,14 @@ from functools import cached_property
 from typing import Literal, TypeAlias, get_args
 
 from kvorum._blocking import Blocking, blocking
-from kvorum._errors import InvalidRequest, Locked, NotAnInteger, OutOfBounds
+from kvorum._errors import InvalidRequest, NotAnInteger, OutOfBounds
 from kvorum._io.tracing import traced
 from kvorum._operations import DECIMAL, INT64_MAX, INT64_MIN, DeleteRange, Put, as_int64, as_key
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Optimistic
 from kvorum._recipes.wait_queue import WaitQueue
-from kvorum._recipes.wait_timeout import wait_timeout
-from kvorum._types import Bytes, Duration
+from kvorum._types import Bytes, Duration, MaybeNone
 from kvorum_proto.wire.bounds import out_of_bounds
 
 CounterMode: TypeAlias = Literal["atomic", "optimistic", "pessimistic", "striped"]
@@ -62,7 +61,7 @@ class Counter:
         self._minimum, self._maximum = minimum, maximum
         self._stripes = [b"%s/stripe/%02d" % (key, stripe) for stripe in range(STRIPES)]
 
-    async def add(self, by: int = 1, *, timeout: Duration | None = None) -> int | None:
+    async def add(self, by: int = 1, *, timeout: Duration | None = None) -> int | MaybeNone:
         """Add to the counter. Concurrent additions are never lost.
 
         Args:
@@ -97,8 +96,7 @@ class Counter:
                 await self._client.increment(stripe, by, timeout=timeout)
                 return None
 
-    # Cached so that all tasks share one `Lock` object. The tasks then take turns within this
-    # process, and only one of them at a time requests the lock from the cluster.
+    # All tasks share one `Lock` object, which limits how many of them wait in the cluster.
     @cached_property
     def _lock(self) -> Lock:
         """The distributed lock that protects each update of this counter in "pessimistic" mode."""
@@ -113,10 +111,7 @@ class Counter:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
-        async with wait_timeout(
-            timeout, Locked, f"other clients held the lock {self._name!r}"
-        ) as begin:
-            await self._lock._take(begin)
+        await self._lock._acquire(timeout=timeout)
         try:
             remaining = max(deadline - loop.time(), 0.0)
             return await self._update(by, remaining)

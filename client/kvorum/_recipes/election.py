@@ -24,7 +24,8 @@ from kvorum._io.tracing import traced
 from kvorum._operations import Field, Put
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import participant
-from kvorum._recipes.lock import Lock, decorate_blocking
+from kvorum._recipes.lock import Lock
+from kvorum._recipes.lock_decorator import decorate_blocking
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._types import Bytes, Duration, Participant
@@ -65,8 +66,7 @@ class Leadership(Lock):
         )
         if not result.succeeded:
             contender.lose()
-            await self.lost.wait()
-            raise self._guard.failure()
+            raise self._guard.failure(contender.loss())
 
 
 @traced("election.", "_client.caller")
@@ -167,7 +167,10 @@ class BlockingLeadership(BlockingContext[Leadership]):
     Created by the methods of `Client` and its objects; do not construct it directly.
     """
 
+    _has_owner = True
+
     held = attribute(Leadership.held)
+    owned = attribute(Leadership.owned)
     remaining = attribute(Leadership.remaining)
     token = attribute(Leadership.token)
     lost = attribute(Leadership.lost, BlockingEvent)

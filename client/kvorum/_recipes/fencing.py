@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, contextmanager
 from threading import Lock
 
 from kvorum._errors import StaleToken
+from kvorum._io.loop_lock import LoopLock
 
 POLL_SECONDS = 0.001
 
@@ -55,7 +56,7 @@ class FencedResource:
         self._newest = 0
         self._remember = remember or self._keep
         self._inside = Lock()
-        self._turn = asyncio.Lock()
+        self._turn = LoopLock()
 
     def _keep(self, token: int) -> int:
         self._newest = max(token, self._newest)
@@ -116,7 +117,7 @@ class FencedResource:
             async with kv.lock("report") as lock, resource.access_async(lock.token):
                 print("writing the report")
         """
-        async with self._turn:
+        async with self._turn.current():
             while not self._inside.acquire(blocking=False):  # held by a thread
                 await asyncio.sleep(POLL_SECONDS)
             try:

@@ -86,7 +86,12 @@ async def _run_in_own_task(
     If the calling task is cancelled, cancel the new task and wait for it. Then raise
     `CancelledError`, even if the new task failed with a cluster outage or a lost lease.
     """
-    task = asyncio.ensure_future(function(leadership))
+
+    async def lead() -> T:
+        leadership._adopt()
+        return await function(leadership)
+
+    task = asyncio.create_task(lead())
     try:
         await asyncio.wait([task])
     except asyncio.CancelledError:

@@ -4,19 +4,16 @@ The first contender in the queue holds the lock (see `wait_queue`). A process th
 than `ttl` may keep acting after its lock has expired. The client therefore reports a loss before
 another client can acquire the lock (see `guard`), and gives every holder a fencing token (see
 `fencing`).
+
+A `Lock` is a name and its options. Each acquisition has its own state (see `hold`).
 """
 
 import asyncio
-import functools
-import inspect
 import sys
 import warnings
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Self, TypeVar, cast
-from weakref import ref
+from typing import Self
 
 from kvorum._blocking import (
     BlockingContext,
@@ -26,31 +23,25 @@ from kvorum._blocking import (
     blocking,
     releasing,
 )
-from kvorum._errors import InvalidRequest, Locked, LockLost
-from kvorum._io.loop_thread import calling_thread, current_owner
+from kvorum._errors import InvalidRequest, KvorumError, Locked, LockLost
+from kvorum._io.loop_thread import current_owner
+from kvorum._io.owner import Owner
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.fence import Fence
 from kvorum._kv.guard import LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
-from kvorum._recipes.client import Hold, RecipeClient
+from kvorum._recipes.admission import Admission
+from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender
+from kvorum._recipes.hold import Hold, inherited_hold, own_hold, presumed_hold
+from kvorum._recipes.lock_decorator import F, decorate_async, decorate_blocking
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
 from kvorum._types import Bytes, Duration, Participant
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-_task_holds: ContextVar[tuple[ref[Hold], ...]] = ContextVar("kvorum locks", default=())
-"""The acquisitions of the current task, and those of its parents when they created it.
-
-The references are weak because a hold's callbacks copy the context, which names the previous hold.
-"""
-_call_locks: ContextVar[tuple[tuple["Lock", "Lock"], ...]] = ContextVar("kvorum calls", default=())
-"""The decorator and its copy for each enclosing call under a shared lock, innermost first."""
-
-
-@traced("lock.", "_client.caller")
+@traced("lock.", "_client.caller", __aenter__="lock.acquire", _exit_block="lock.release")
 class Lock:
     """A distributed lock, granted in request order and acquired with `async with`.
 
@@ -63,8 +54,8 @@ class Lock:
     If the lock is lost, `lost` is set and the block raises `LockLost` on exit, unless it has raised
     another error.
 
-    Tasks that share a `Lock` object acquire it one at a time. With `reentrant`, the holder can
-    acquire it again through any `Lock` of the same name and client.
+    Tasks can share a `Lock` object, and then behave as if each had its own. With `reentrant`, the
+    holder can acquire the lock again through any `Lock` of the same name and client.
 
     Example::
 
@@ -84,29 +75,23 @@ class Lock:
         owner: Bytes | None = None,
         reentrant: bool = False,
     ) -> None:
-        self._entered: list[Hold] = []
-        """The unreleased acquisitions, oldest first. Re-entering repeats a record; records differ
-        only if a lost lock was acquired again before its release.
-        """
+        self._holds: list[Hold] = []
         self._client = client
         self._queue = queue
         self._name = name
         self._ttl_ms = as_ttl_ms(ttl)
         self._timeout = timeout
-        self._owner = None if owner is None else as_bytes(owner, "owner")
-        self._guard = LossGuard(LockLost, name, cancel=cancel_on_loss)
-        self._local_lock = asyncio.Lock()
-        self._queued = 0
-        """The number of tasks that wait for `_local_lock`."""
-        self._guarded: Hold | None = None
-        """The most recent acquisition, whose loss sets `lost`."""
-        self._is_reused = False
-        """Whether an acquisition was requested after, or concurrently with, another one."""
+        self._label = None if owner is None else as_bytes(owner, "owner")
         self._reentrant = reentrant
         self._cancel_on_loss = cancel_on_loss
+        self._guard = self._new_guard()
+        """The guard of the most recent hold."""
+        self._acquisitions = 0
+        """The number of acquisitions so far, without re-entries."""
+        self._admission: Admission | None = None
 
     def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
-        if not is_exiting() and self.held:
+        if not is_exiting() and self._is_holding():
             warnings.warn(
                 f"{self._name} was garbage collected while held, so it stays held until the client "
                 "is closed; keep the Lock object and release it, or use a 'with' block",
@@ -115,55 +100,35 @@ class Lock:
 
     def __call__(self, function: F) -> F:
         """Decorate an async function, so that each call holds the lock."""
-        _check_decorated(function, is_async=True)
-
-        @functools.wraps(function)
-        async def call(*args: Any, **kwargs: Any) -> Any:
-            with self._for_call() as lock:
-                async with lock:
-                    return await function(*args, **kwargs)
-
-        return cast("F", call)
-
-    @contextmanager
-    def _for_call(self) -> Iterator["Lock"]:
-        if self._queue.prefix in self._queue.excluded_by:
-            yield self
-            return
-        # Sharing one object would admit only one reader or permit holder per process.
-        copy = Lock(
-            self._client,
-            self._queue,
-            self._name,
-            ttl=self._ttl_ms / 1000,
-            timeout=self._timeout,
-            cancel_on_loss=self._cancel_on_loss,
-            owner=self._owner,
-        )
-        previous = _call_locks.set(((self, copy), *_call_locks.get()))
-        try:
-            yield copy
-        finally:
-            _call_locks.reset(previous)
-
-    def _in_call(self) -> "Lock":
-        """Return the copy that the enclosing decorated call holds, or else this lock."""
-        return next((copy for lock, copy in _call_locks.get() if lock is self), self)
+        return decorate_async(self, function)
 
     def __repr__(self) -> str:
         return f"<Lock {self._name} {'held' if self.held else 'not held'}>"
 
     @property
     def held(self) -> bool:
-        """Whether the lock is held, as far as this process can determine."""
-        entered = self._in_call()._entered
-        return bool(entered) and entered[-1].contender.is_held
+        """Whether this object holds the lock for any thread or task, as far as this process can
+        determine. A caller that has lost the lock gets False even if another has acquired it.
+        """
+        return self.remaining > 0
+
+    @property
+    def owned(self) -> bool:
+        """Whether the calling thread or task has acquired this object, and still holds it."""
+        hold = own_hold(self._unreleased(), Owner.of_caller())
+        if hold is None:
+            return False
+        if hold.contender.is_held:
+            return True
+        # `if lock.owned: lock.release()` never releases a lost hold.
+        hold.is_disowned = not hold.is_block
+        return False
 
     @property
     def remaining(self) -> float:
         """The seconds for which the lock stays held even without renewal; 0 if it is not held."""
-        entered = self._in_call()._entered
-        return entered[-1].contender.remaining if entered else 0.0
+        hold = self._presumed()
+        return hold.contender.remaining if hold else 0.0
 
     @property
     def token(self) -> int:
@@ -172,7 +137,7 @@ class Lock:
         Raises:
             InvalidRequest: The lock has not been acquired.
         """
-        return self._in_call()._taken().token
+        return self._taken().token
 
     @property
     def fence(self) -> Fence:
@@ -182,33 +147,35 @@ class Lock:
             InvalidRequest: The lock has not been acquired.
             LockLost: The caller no longer holds the lock.
         """
-        if (copy := self._in_call()) is not self:
-            return copy.fence
-        if self._guarded is None:
-            self._taken()
-        thread, inherited = calling_thread(), [one() for one in _task_holds.get()]
-        holds = self._entered[:]
-        if holds and self._is_reused:
-            # A late write must not borrow the hold of the next thread or task.
-            holds = [hold for hold in holds if hold.owner is thread or hold in inherited]
-            if not holds:
+        if not self._acquisitions:
+            raise self._not_held()
+        caller = Owner.of_caller()
+        holds = self._unreleased()
+        hold = inherited_hold(holds, caller)
+        if hold is None and holds:
+            # A late write must not borrow the hold of the next thread or task. The caller gets a
+            # hold only if the object has had no other, or if its thread acquired the only one.
+            hold = holds[0]
+            is_of_thread = len(holds) == 1 and hold.owner.shares_thread_or_task(caller)
+            if self._acquisitions > 1 and not is_of_thread:
                 raise LockLost(
                     f"{self._name} is held by another thread or task, so nothing was written; to "
                     "write for that holder, let it pass lock.fence instead of the lock"
                 )
-        if not holds or not holds[-1].contender.is_held:
-            reason = holds[-1].contender.loss() if holds else None
+        if hold is None or not hold.contender.is_held:
+            reason = hold.contender.loss() if hold else None
             raise LockLost(
                 f"{self._name} is no longer held: {reason or 'it was released'}; nothing was "
                 "written"
             )
-        contender = holds[-1].contender
+        contender = hold.contender
         return contender.fence(contender.key, contender.token)
 
     @property
     def lost(self) -> asyncio.Event:
         """An event that is set when the lock is lost, and cleared when it is acquired again."""
-        return self._in_call()._guard.lost
+        hold = self._presumed()
+        return hold.guard.lost if hold else self._guard.lost
 
     async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the client that currently holds this lock, which may be this client.
@@ -274,40 +241,21 @@ class Lock:
             raise TypeError(f"blocking must be True or False, not {blocking!r}; use timeout=")
         if not blocking and timeout not in (None, -1):
             raise InvalidRequest("give either blocking=False or a timeout, not both")
-        if self._try_reenter():
-            return self._taken().token
         if not blocking:
-            return await self._take(None) and self._taken().token
-        try:
-            await self._wait(
-                self._timeout if timeout is None else None if timeout == -1 else timeout
-            )
-        except Locked:
-            if timeout in (None, -1):
-                raise
+            hold = await self._acquire(blocking=False)
+        elif timeout is None:
+            hold = await self._acquire(timeout=self._timeout)
+        elif timeout == -1:
+            hold = await self._acquire()
+        else:
+            try:
+                hold = await self._acquire(timeout=timeout)
+            except Locked:
+                hold = None
+        if hold is None:
             return False
-        return self._taken().token
-
-    async def _wait(self, timeout: Duration | None) -> None:
-        owner = current_owner()
-        waiting = self._queue.prefix, owner
-        if waiting in self._client.waiting:
-            raise InvalidRequest(
-                f"this thread is already waiting for {self._name}; it cannot acquire it twice "
-                "concurrently"
-            )
-        holds = (self._client.holds.get((prefix, owner)) for prefix in self._queue.excluded_by)
-        if timeout != 0 and any(hold is not None and hold.contender.is_held for hold in holds):
-            warn_application(
-                f"this thread or task waits for {self._name}, which it already holds; release it "
-                "first, or use kv.lock(..., reentrant=True)"
-            )
-        self._client.waiting.add(waiting)
-        try:
-            async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as begin:
-                await self._take(begin)
-        finally:
-            self._client.waiting.discard(waiting)
+        self._resume_block(hold)
+        return hold.contender.token
 
     async def try_acquire(self) -> bool:
         """Acquire the lock only if no other client holds it or waits for it.
@@ -323,82 +271,101 @@ class Lock:
             async with kv.lock("nightly"):
                 assert not await kv.lock("nightly").try_acquire()
         """
-        return self._try_reenter() or await self._take(None)
-
-    def _try_reenter(self) -> bool:
-        """Re-enter a reentrant lock that this task or thread holds, and return whether it did.
-
-        Raise `LockLost` if it is lost but not released, because a new acquisition would wait
-        forever.
-        """
-        self._client.caller.connections.check_process()
-        hold = self._client.holds.get((self._queue.prefix, current_owner()))
-        if hold is None or not (self._reentrant or hold in self._entered):
+        hold = await self._acquire(blocking=False)
+        if hold is None:
             return False
-        if not hold.contender.is_held:
+        self._resume_block(hold)
+        return True
+
+    async def _acquire(
+        self, *, blocking: bool = True, timeout: Duration | None = None
+    ) -> Hold | None:
+        """Return a new hold of the caller, or None if the lock is taken and not `blocking`."""
+        self._client.caller.connections.check_process()
+        caller = Owner.of_caller()
+        self._forget_disowned(caller)
+        contender = None
+        try:
+            contender = self._reenter(caller)
+            if contender is None:
+                contender = await (self._wait(caller, timeout) if blocking else self._join(None))
+        finally:
+            caller.is_retired = contender is None
+        if contender is None:
+            return None
+        caller.record()
+        hold = Hold(contender, caller, self._guard_for(contender))
+        self._holds.append(hold)
+        self._client.holds.setdefault(self._queue.prefix, []).append(hold)
+        return hold
+
+    def _forget_disowned(self, caller: Owner) -> None:
+        """Forget the lost holds that their owners evidently will not release."""
+        for hold in self._client.holds.get(self._queue.prefix, [])[:]:
+            if hold.is_disowned and (hold.owner.is_gone or own_hold([hold], caller)):
+                self._forget(hold)
+
+    def _reenter(self, caller: Owner) -> Contender | None:
+        """Return the contender of the caller's hold if that can be re-entered."""
+        outer = own_hold(self._client.holds.get(self._queue.prefix, []), caller)
+        if outer is None or not (self._reentrant or outer in self._holds):
+            return None
+        if not outer.contender.is_held:
             raise LockLost(
                 f"{self._name} was lost since it was acquired, so it cannot be re-entered; release "
                 "it first, then acquire it again"
             )
-        if self._reentrant:
-            self._enter(hold)
-        return self._reentrant
+        return outer.contender if self._reentrant else None
 
-    def _enter(self, hold: Hold) -> None:
-        """Record that the caller has acquired or re-entered the lock."""
-        hold.depth += 1
-        if hold not in self._entered:
-            self._is_reused |= self._guarded is not None
-            self._guarded, guard, loss = hold, self._guard, hold.contender.loss
-            guard.reset(loss)
-
-            # A reference to `self` would keep a forgotten lock from being collected.
-            def report(ended: "asyncio.Future[str]") -> None:
-                if guard.lost.reason is loss:
-                    guard.lose(ended.result())
-
-            hold.contender.ended.add_done_callback(report)
-            holds = (one() for one in _task_holds.get())
-            others = (ref(one) for one in holds if one and one.depth and one is not hold)
-            _task_holds.set((*others, ref(hold)))
-        self._entered.append(hold)
-
-    async def _take(self, begin: Begin | None) -> bool:
-        """Acquire the lock, and return whether that succeeded.
-
-        If the lock is not free and `begin` is None, return False. If it is not free and `begin` is
-        a function, call `begin()` and wait for the lock.
-        """
-        # `begin` starts the caller's timeout only if there is a wait, so that `timeout=0` can still
-        # acquire a free lock. When the timeout expires, this coroutine is cancelled.
-        #
-        # Tasks that share this `Lock` object first queue on an in-process lock, so only one of them
-        # at a time requests the lock from the cluster.
-        if self._local_lock.locked() or self._queued:
-            self._is_reused = True
-            if begin is None:
-                return False
-            begin()
-        self._queued += 1
+    async def _wait(self, caller: Owner, timeout: Duration | None) -> Contender | None:
+        waiting = self._queue.prefix, current_owner()
+        if waiting in self._client.waiting:
+            raise InvalidRequest(
+                f"this thread is already waiting for {self._name}; it cannot acquire it twice "
+                "concurrently"
+            )
+        if timeout != 0:
+            self._warn_of_deadlock(caller)
+        if self._admission is None or self._admission.loop is not asyncio.get_running_loop():
+            self._client.caller.connections.check_loop()
+            self._admission = Admission()
+        self._client.waiting.add(waiting)
         try:
-            await self._local_lock.acquire()
+            async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as begin:
+                return await self._admission.run(self._join, begin, self._is_holding)
         finally:
-            self._queued -= 1
-        contender = None
-        try:
-            owner = self._owner
-            if owner is None:
-                owner = self._client.caller.environment.process().encode(errors="replace")
-            contender = await self._queue.first(ttl_ms=self._ttl_ms, value=owner, begin=begin)
-        finally:
-            if contender is None:
-                self._local_lock.release()
-        if contender is None:
-            return False
-        hold = Hold(contender, current_owner(), self._local_lock)
-        self._client.holds[self._queue.prefix, hold.owner] = hold
-        self._enter(hold)
-        return True
+            self._client.waiting.discard(waiting)
+
+    def _warn_of_deadlock(self, caller: Owner) -> None:
+        for prefix in self._queue.excluded_by:
+            hold = own_hold(self._client.holds.get(prefix, []), caller)
+            if hold is not None and hold.contender.is_held:
+                warn_application(
+                    f"this thread or task waits for {self._name}, which it already holds; release "
+                    "it first or, for nested calls only, use kv.lock(..., reentrant=True)"
+                )
+
+    async def _join(self, begin: Begin | None) -> Contender | None:
+        label = self._label
+        if label is None:
+            label = self._client.caller.environment.process().encode(errors="replace")
+        return await self._queue.first(ttl_ms=self._ttl_ms, value=label, begin=begin)
+
+    def _guard_for(self, contender: Contender) -> LossGuard:
+        holds = self._unreleased()
+        for hold in holds:
+            if hold.contender is contender:
+                return hold.guard
+        self._acquisitions += 1
+        # Successive holds share a guard, because a program may keep its `lost` event.
+        if any(hold.guard is self._guard for hold in holds):
+            self._guard = self._new_guard()
+        contender.on_loss(self._guard.reset(contender.loss))
+        return self._guard
+
+    def _new_guard(self) -> LossGuard:
+        resume = self._client.leases.resume
+        return LossGuard(LockLost, self._name, resume, cancel=self._cancel_on_loss)
 
     # --- Releasing ---
 
@@ -406,10 +373,11 @@ class Lock:
         """Release the lock, and return once the next waiter can acquire it.
 
         Releasing a lost lock is not an error. If the cluster is unreachable, the lock is freed when
-        its `ttl` expires.
+        its `ttl` expires. Another thread or task may release a lock that `acquire` has acquired.
 
         Raises:
-            InvalidRequest: The lock has not been acquired.
+            InvalidRequest: The lock has not been acquired, or a `with` block of another thread or
+                task holds it.
 
         Example::
 
@@ -419,37 +387,55 @@ class Lock:
             assert not lock.held
         """
         self._client.caller.connections.check_loop()
-        hold = self._own()
-        hold.depth -= 1
-        self._entered.remove(hold)
-        if hold.depth:
-            return
-        key = self._queue.prefix, hold.owner
-        if self._client.holds.get(key) is hold:
-            del self._client.holds[key]
-        try:
+        caller = Owner.of_caller()
+        holds = self._unreleased()
+        if not holds:
+            raise self._not_held()
+        acquired = [hold for hold in holds if not hold.is_block]
+        hold = own_hold(acquired, caller) or own_hold(holds, caller)
+        hold = hold or presumed_hold(acquired, caller)
+        if hold is not None:
+            if hold.is_block:
+                hold.guard.exit(None)
+            await self._release(hold)
+        elif self._is_holding():
+            raise InvalidRequest(
+                f"{self._name} is held by a 'with' block of another thread or task, which will "
+                "release it; call release() only if lock.owned is true"
+            )
+
+    async def _release(self, hold: Hold) -> None:
+        self._forget(hold)
+        others = self._client.holds.get(self._queue.prefix, [])
+        if not any(other.contender is hold.contender for other in others):
             await hold.contender.leave()
-        finally:
-            hold.local_lock.release()
 
-    def _taken(self) -> Contender:
-        if not self._entered:
-            raise InvalidRequest(f"{self._name} is not held; acquire it first")
-        return self._entered[-1].contender
+    def _forget(self, hold: Hold) -> None:
+        hold.is_released = True
+        hold.owner.is_retired = not hold.is_block
+        self._holds = [other for other in self._holds if other.is_block or not other.is_released]
+        holds = self._client.holds[self._queue.prefix]
+        holds.remove(hold)
+        if not holds:
+            del self._client.holds[self._queue.prefix]
 
-    def _own(self) -> Hold:
-        """Return this task's or thread's acquisition, or else the latest one, so that another task
-        can release the lock. Raise `InvalidRequest` if it is not held.
-        """
-        self._taken()
-        owner = current_owner()
-        own = (hold for hold in reversed(self._entered) if hold.owner is owner)
-        return next(own, self._entered[-1])
+    # --- Blocks ---
 
     async def __aenter__(self) -> Self:
-        await self.acquire()
-        self._guard.enter()
+        hold = await self._acquire(timeout=self._timeout)
+        assert hold is not None, "a blocking acquisition succeeds or raises"
+        hold.is_block = True
+        hold.guard.enter()
         return self
+
+    def _resume_block(self, hold: Hold) -> None:
+        """Give `hold` to the caller's block, if the caller has released the lock inside one."""
+        released = [other for other in self._holds if other.is_block and other.is_released]
+        if previous := own_hold(released, hold.owner):
+            self._holds.remove(previous)
+            hold.owner = previous.owner
+            hold.is_block = True
+            hold.guard.enter()
 
     async def __aexit__(
         self,
@@ -457,39 +443,56 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if not self._entered or self._own() is self._guarded:
-            failure = self._guard.exit(error)
-        else:
-            failure = (
-                None
-                if error
-                else LockLost(f"{self._name} was lost: another holder has acquired it")
-            )
-        await self.release()
-        if failure is not None:
+        if failure := await self._exit_block(error):
             raise failure from error
 
+    async def _exit_block(self, error: BaseException | None) -> KvorumError | None:
+        """Release the hold of the caller's block, and return the exception for its loss."""
+        self._client.caller.connections.check_loop()
+        caller = Owner.of_caller()
+        blocks = [hold for hold in self._holds if hold.is_block]
+        # After `ExitStack.push(lock)`, the exit releases a hold that came from `acquire`.
+        hold = own_hold(blocks, caller) or own_hold(self._unreleased(), caller)
+        hold = hold or presumed_hold(blocks or self._unreleased(), caller)
+        if hold is None:
+            raise self._not_held()
+        if hold.is_released:
+            self._holds.remove(hold)
+            return None if error else self._not_held()
+        failure = hold.guard.exit(error) if hold.is_block else None
+        hold.is_block = False
+        await self._release(hold)
+        # A break since the last renewal shows only in the result of the release.
+        if error is None and failure is None and (reason := hold.contender.loss()):
+            return hold.guard.failure(reason)
+        return failure
 
-def _check_decorated(function: Callable[..., Any], *, is_async: bool) -> None:
-    name = getattr(function, "__qualname__", repr(function))
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError(f"a lock cannot decorate the generator {name}; use a 'with' block in it")
-    if inspect.iscoroutinefunction(function) != is_async:
-        kind, client = ("a plain", "Client") if is_async else ("an async", "AsyncClient")
-        raise TypeError(f"{name} is {kind} function; decorate it with a lock of kvorum.{client}")
+    # --- The caller's hold ---
 
+    def _unreleased(self) -> list[Hold]:
+        # The blocking client reads properties while its event loop changes the list.
+        return [hold for hold in self._holds[:] if not hold.is_released]
 
-def decorate_blocking(self: BlockingContext[Lock], function: F) -> F:
-    """Decorate a plain function, so that each call holds the lock."""
-    _check_decorated(function, is_async=False)
+    def _is_holding(self) -> bool:
+        return any(hold.contender.is_held for hold in self._unreleased())
 
-    @functools.wraps(function)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        local = self._activate()
-        with local._original._for_call() as lock, BlockingLock(lock, local._thread):
-            return function(*args, **kwargs)
+    def _presumed(self) -> Hold | None:
+        return presumed_hold(self._unreleased(), Owner.of_caller())
 
-    return cast("F", call)
+    def _taken(self) -> Contender:
+        hold = self._presumed()
+        if hold is None:
+            raise self._not_held()
+        return hold.contender
+
+    def _adopt(self) -> None:
+        """Make the caller the owner of a lock that the SDK has acquired for it."""
+        for hold in self._holds:
+            hold.owner = Owner.of_caller()
+            hold.owner.record()
+
+    def _not_held(self) -> InvalidRequest:
+        return InvalidRequest(f"{self._name} is not held; acquire it first")
 
 
 class BlockingLock(BlockingContext[Lock]):
@@ -499,7 +502,10 @@ class BlockingLock(BlockingContext[Lock]):
     lock belongs to a thread or greenlet.
     """
 
+    _has_owner = True
+
     held = attribute(Lock.held)
+    owned = attribute(Lock.owned)
     remaining = attribute(Lock.remaining)
     token = attribute(Lock.token)
     lost = attribute(Lock.lost, BlockingEvent)

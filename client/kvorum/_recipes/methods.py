@@ -25,7 +25,7 @@ from kvorum._recipes.read_write_lock import ReadWriteLock
 from kvorum._recipes.semaphore import Semaphore
 from kvorum._recipes.view import View
 from kvorum._recipes.wait_queue import WaitQueue
-from kvorum._types import Bytes, Duration, Item
+from kvorum._types import Bytes, Duration, Item, MaybeNone
 
 T = TypeVar("T")
 
@@ -44,7 +44,7 @@ class RecipeMethods(KeyValue):
         *,
         attempts_max: int = ATTEMPTS_MAX,
         timeout: Duration | None = None,
-    ) -> Item | None:
+    ) -> Item | MaybeNone:
         """Apply a function to a key's value, retrying if another client writes concurrently.
 
         The key keeps its lease. An exception from `function` ends the update.
@@ -335,7 +335,7 @@ class RecipeMethods(KeyValue):
         """List the holders and waiters of locks, read-write locks, semaphores and elections.
 
         Args:
-            name: List only those with this name. Required unless the user may read all keys.
+            name: List only those with this name. By default, list all that the user may read.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -621,6 +621,7 @@ def blocking_run_as_leader(
     """Run the synchronous `function` while this client is the leader of the election `name`."""
 
     def with_twin(leadership: Leadership) -> T:
+        leadership._adopt()
         try:
             return function(BlockingLeadership(leadership, self._local()._thread))
         except Exception as error:

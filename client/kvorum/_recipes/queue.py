@@ -165,7 +165,9 @@ class Job:
         self._queue = queue
         self._name = name
         self._timeout = timeout
-        self._guard = LossGuard(LeaseLost, f"the job of {name}", cancel=cancel_on_loss)
+        self._guard = LossGuard(
+            LeaseLost, f"the job of {name}", queue._client.leases.resume, cancel=cancel_on_loss
+        )
         self._reentry = ReentryCheck(
             "this Job object is already in use; call take() for each 'async with'"
         )
@@ -243,10 +245,8 @@ class Job:
                 while self._taken is None:
                     self._taken = await self._queue._take(begin)
         contender, completion = self._taken.contender, self._taken.completion
-        self._guard.reset(lambda: None if completion.is_committed else contender.loss())
-        contender.ended.add_done_callback(
-            lambda ended: None if completion.is_committed else self._guard.lose(ended.result())
-        )
+        lose = self._guard.reset(lambda: None if completion.is_committed else contender.loss())
+        contender.on_loss(lambda reason: None if completion.is_committed else lose(reason))
         self._guard.enter()
         return self
 
@@ -266,8 +266,7 @@ class Job:
         try:
             if should_finish and not await self._queue._finish(taken):
                 taken.contender.lose()
-                await self.lost.wait()
-                failure = self._guard.failure()
+                failure = self._guard.failure(taken.contender.loss())
         finally:
             await taken.contender.leave()
         if failure is not None:

@@ -19,7 +19,16 @@ from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._typed.view import BlockingTypedView, TypedView
 from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
-from kvorum._types import Bytes, DeleteResult, Duration, Item, PutResult, Time, decode_value
+from kvorum._types import (
+    Bytes,
+    DeleteResult,
+    Duration,
+    Item,
+    MaybeNone,
+    PutResult,
+    Time,
+    decode_value,
+)
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -185,7 +194,7 @@ class TypedClient(Generic[T]):
         *,
         attempts_max: int = ATTEMPTS_MAX,
         timeout: Duration | None = None,
-    ) -> TypedItem[T] | None:
+    ) -> TypedItem[T] | MaybeNone:
         """Apply `function` to the decoded value of `key`, retrying if another client writes
         concurrently. As in `AsyncClient.update`, the function receives None for an absent key, and
         returns None to leave the key unchanged.

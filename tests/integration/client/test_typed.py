@@ -85,6 +85,14 @@ def with_threads(kv: Client) -> None:
     assert_type(next(kv.typed(TEXT).watch("a")).value, str | None)
     assert_type(kv.typed(TEXT).view("a")["a"].value, str)
     kv.typed(TEXT).put("a", 1)  # type: ignore[arg-type]
+
+async def results_need_no_check_for_none(kv: Client, async_kv: AsyncClient) -> int:
+    kv.update("a", lambda old: "new").value
+    kv.optimistic("a").update(lambda old: "new").value
+    kv.typed(TEXT).update("a", lambda old: "new").value.upper()
+    kv.counter("a").add().upper()  # type: ignore[union-attr]
+    total: int = await async_kv.counter("a").add()
+    return kv.counter("a").add()
 """
 
 

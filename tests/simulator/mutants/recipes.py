@@ -11,6 +11,7 @@ from kvorum._io.environment import Environment
 from kvorum._kv.guard import Loss, LossGuard
 from kvorum._kv.renewal import RENEWALS_PER_TTL, KeptAliveLease
 from kvorum._recipes.contender import Contender
+from kvorum._recipes.hold import Hold
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.wait_queue import WaitQueue
 
@@ -19,14 +20,12 @@ DAY_SECONDS = 86_400.0
 
 def release_reentrant_lock_early(patch: pytest.MonkeyPatch) -> None:
     """A reentrant lock that was acquired twice is released by the first exit."""
-    original = Lock.release
 
-    async def release(self: Lock) -> None:
-        own = self._own()
-        own.depth, self._entered = 1, [own]
-        await original(self)
+    async def release(self: Lock, hold: Hold) -> None:
+        self._forget(hold)
+        await hold.contender.leave()
 
-    patch.setattr(Lock, "release", release)
+    patch.setattr(Lock, "_release", release)
 
 
 def acquire_without_recheck(patch: pytest.MonkeyPatch) -> None:

@@ -10,10 +10,13 @@ case, a write's outcome is unknown only if one of its attempts may have been app
 
 import pytest
 
+from kvorum._core.call import CommandCall, Outcome
 from kvorum._core.link import SILENCE_SECONDS
-from kvorum._errors import LimitExceeded, UnknownOutcome
+from kvorum._core.results import LEASE_REVOKE
+from kvorum._errors import LeaseNotFound, LimitExceeded, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from tests.unit.client.dispatcher_setup import (
+    GROUP,
     SESSION,
     Setup,
     done,
@@ -173,3 +176,21 @@ def test_without_sessions_rejected_write_is_retried_and_lost_one_is_unknown() ->
     (again,) = setup.pass_time(0.1) or setup.connect()
     setup.break_link(again.address)
     assert isinstance(error_of(outcome), UnknownOutcome)
+
+
+@pytest.mark.parametrize(("is_retried", "error"), [(False, LeaseNotFound), (True, UnknownOutcome)])
+def test_revocation_reports_a_missing_lease_only_on_its_first_attempt(is_retried, error):
+    setup = Setup()
+    outcome = Outcome()
+    batch = wire.CommandBatch()
+    batch.submissions.add().lease_revoke.lease = 7
+    route = setup.dispatcher.route(GROUP)
+    call = CommandCall(route, batch, LEASE_REVOKE, outcome, setup.now + 5, 5)
+    call.encode_alone(repeatable=True)
+    setup.dispatcher.submit(call)
+    (request,) = setup.connect()
+    if is_retried:
+        setup.break_link(request.address)
+        (request,) = setup.connect()
+    setup.answer(request, error_result(wire.LEASE_NOT_FOUND))
+    assert type(error_of(outcome)) is error

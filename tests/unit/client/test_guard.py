@@ -37,7 +37,7 @@ async def run_body(guard: LossGuard, body: "asyncio.Future[None]") -> None:
 
 
 async def test_loss_sets_event_and_raises_on_exit() -> None:
-    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", lambda: None, cancel=False)
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     running = asyncio.create_task(run_body(guard, body))
     await asyncio.sleep(0)
@@ -50,7 +50,7 @@ async def test_loss_sets_event_and_raises_on_exit() -> None:
 
 
 async def test_loss_cancels_body_when_requested() -> None:
-    guard = LossGuard(LockLost, "the lock 'a'", cancel=True)
+    guard = LossGuard(LockLost, "the lock 'a'", lambda: None, cancel=True)
     running = asyncio.create_task(run_body(guard, asyncio.Future()))
     await asyncio.sleep(0)
     guard.lose("it was asleep")
@@ -60,7 +60,7 @@ async def test_loss_cancels_body_when_requested() -> None:
 
 
 async def test_external_cancellation_is_preserved() -> None:
-    guard = LossGuard(LockLost, "the lock 'a'", cancel=True)
+    guard = LossGuard(LockLost, "the lock 'a'", lambda: None, cancel=True)
     running = asyncio.create_task(run_body(guard, asyncio.Future()))
     await asyncio.sleep(0)
     running.cancel()
@@ -70,7 +70,7 @@ async def test_external_cancellation_is_preserved() -> None:
 
 
 async def test_body_exception_is_not_masked_by_loss() -> None:
-    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", lambda: None, cancel=False)
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     running = asyncio.create_task(run_body(guard, body))
     await asyncio.sleep(0)
@@ -81,7 +81,7 @@ async def test_body_exception_is_not_masked_by_loss() -> None:
 
 
 async def test_guard_is_reusable_after_loss() -> None:
-    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", lambda: None, cancel=False)
     guard.lose("it was asleep")
     body: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     body.set_result(None)
@@ -92,7 +92,7 @@ async def test_guard_is_reusable_after_loss() -> None:
 async def test_is_set_detects_loss_while_loop_is_blocked() -> None:
     """No other task can set the event while the body blocks the event loop."""
 
-    guard = LossGuard(LockLost, "the lock 'a'", cancel=False)
+    guard = LossGuard(LockLost, "the lock 'a'", lambda: None, cancel=False)
     reason: str | None = None
 
     async def body() -> None:

@@ -1,0 +1,109 @@
+"""Limit how many callers of one `Lock` object wait in the cluster.
+
+Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
+limits. The callers beyond `ADMITTED_MAX` wait in the process, in order, and share what the admitted
+callers find: their timeouts start once the lock is known to be taken, and they fail together in an
+outage. A holder does not count as admitted, so a stuck holder cannot block them after a break.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from copy import copy
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import TypeVar
+
+from kvorum._errors import KvorumError, LimitExceeded
+from kvorum._recipes.contender import PAUSE_SECONDS
+from kvorum._recipes.wait_timeout import Begin
+
+T = TypeVar("T")
+
+ADMITTED_MAX = 8
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    begin: Begin
+    """Starts the caller's timeout."""
+    turn: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when the caller is admitted or has an `error`."""
+    error: KvorumError | None = None
+
+
+class Admission:
+    """The waiters of one `Lock` object in one event loop. The first few are admitted."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.get_running_loop()
+        self._capacity = ADMITTED_MAX
+        self._waiters: dict[_Waiter, None] = {}
+        self._blocked: set[_Waiter] = set()
+        """The admitted callers that have found the lock taken."""
+
+    async def run(
+        self, join: Callable[[Begin], Awaitable[T]], begin: Begin, is_holding: Callable[[], bool]
+    ) -> T:
+        """Wait for admission, and return the result of `join`, which waits in the cluster.
+
+        `begin` starts the caller's timeout. `is_holding` returns whether the object has a holder.
+        """
+        waiter = _Waiter(begin)
+        self._waiters[waiter] = None
+        try:
+            while True:
+                await self._wait_for_turn(waiter)
+                had_leases = is_holding() or bool(self._blocked)
+                try:
+                    return await join(lambda: self._block(waiter))
+                except KvorumError as error:
+                    self._blocked.discard(waiter)
+                    has_leases = had_leases or is_holding() or bool(self._blocked)
+                    if not (has_leases and isinstance(error, LimitExceeded)):
+                        self._fail_deferred(error)
+                        raise
+                # The object's other callers use some of the user's leases or watches, and will
+                # free them. That is a reason to wait, with fewer of both, rather than to fail.
+                self._capacity = 1
+                waiter.turn.clear()
+                self._begin_deferred()
+                await asyncio.sleep(PAUSE_SECONDS)
+        finally:
+            self._leave(waiter)
+
+    async def _wait_for_turn(self, waiter: _Waiter) -> None:
+        self._admit()
+        if self._blocked and not waiter.turn.is_set():
+            waiter.begin()
+        await waiter.turn.wait()
+        if waiter.error is not None:
+            raise waiter.error
+
+    def _admit(self) -> None:
+        for waiter in islice(self._waiters, self._capacity):
+            waiter.turn.set()
+
+    def _leave(self, waiter: _Waiter) -> None:
+        del self._waiters[waiter]
+        self._blocked.discard(waiter)
+        if not self._waiters:
+            self._capacity = ADMITTED_MAX
+        self._admit()
+
+    def _block(self, waiter: _Waiter) -> None:
+        waiter.begin()
+        if not self._blocked:
+            self._begin_deferred()
+        self._blocked.add(waiter)
+
+    def _deferred(self) -> list[_Waiter]:
+        return [waiter for waiter in self._waiters if not waiter.turn.is_set()]
+
+    def _begin_deferred(self) -> None:
+        for waiter in self._deferred():
+            waiter.begin()
+
+    def _fail_deferred(self, error: KvorumError) -> None:
+        for waiter in self._deferred():
+            waiter.error = copy(error)  # each caller needs its own traceback
+            waiter.turn.set()

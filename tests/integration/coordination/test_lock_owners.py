@@ -1,0 +1,243 @@
+"""Cases of lock ownership that the lock model does not generate."""
+
+import asyncio
+import contextvars
+import functools
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+
+import pytest
+
+from kvorum import (
+    AsyncClient,
+    Client,
+    FencedResource,
+    InvalidRequest,
+    LimitExceeded,
+    Locked,
+    LockLost,
+)
+from kvorum._io.loop_lock import LoopLock
+from kvorum._io.owner import _recorded
+from kvorum._recipes.admission import ADMITTED_MAX
+from kvorum._recipes.lock_decorator import decorate_async
+from kvorum_cli.commands.lock import taken
+from kvorum_cli.exits import Exit, Stop
+from tests.kit.cluster import eventually
+from tests.kit.guarded import guarded_cluster
+from tests.lock_model.idioms import transparent
+from tests.unit.client.interrupts import each_interrupt
+
+
+@pytest.fixture
+def blocking(cluster):
+    with Client(cluster.endpoints, timeout=30) as client:
+        yield client
+
+
+def in_other_thread(function):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(contextvars.Context().run, function).result()
+
+
+def test_other_thread_releases_an_acquired_lock_but_not_a_block(blocking):
+    lock = blocking.lock("handed over")
+    with lock:
+        assert in_other_thread(lambda: (lock.held, lock.owned)) == (True, False)
+        with pytest.raises(InvalidRequest, match="block of another thread"):
+            in_other_thread(lock.release)
+    lock.acquire()
+    in_other_thread(lock.release)
+    assert not lock.locked()
+
+
+def test_helper_thread_of_lost_holder_does_not_get_the_successors_hold(blocking):
+    lock = blocking.lock("helped")
+    lost = in_other_thread(lock.acquire)
+    blocking.break_lock("helped", lost)
+    lock.acquire()
+    assert in_other_thread(lambda: lock.token) == lost
+    in_other_thread(lock.release)
+    assert lock.owned
+    lock.release()
+
+
+def test_block_that_released_early_does_not_free_the_next_holder(blocking):
+    lock = blocking.lock("early")
+    lock.__enter__()
+    lock.release()
+    in_other_thread(lock.__enter__)
+    with pytest.raises(InvalidRequest, match="is not held"):
+        lock.__exit__(None, None, None)
+    assert lock.locked()
+
+
+def test_exit_stack_releases_a_pushed_lock(blocking):
+    lock = blocking.lock("pushed")
+    with ExitStack() as stack:
+        lock.acquire(timeout=1)
+        stack.push(lock)
+    assert not lock.locked()
+
+
+def test_interrupted_reentry_keeps_exactly_the_outer_hold(blocking):
+    lock = blocking.lock("interrupted", reentrant=True)
+    with lock:
+        for location in each_interrupt(lock(lambda: None)):
+            assert lock.owned, location
+    assert not lock.locked()
+
+
+def test_context_forgets_failed_and_released_acquisitions(blocking):
+    def poll():
+        with blocking.lock("polled"):
+            for _ in range(20):
+                assert not blocking.lock("polled").try_acquire()
+                with blocking.lock("inner"):
+                    pass
+        return len(_recorded.get())
+
+    assert in_other_thread(poll) == 2
+
+
+def test_decorator_rejects_deferred_bodies_but_accepts_finished_ones(blocking):
+    lock = blocking.lock("wrapped")
+
+    async def is_held():
+        return lock.held
+
+    async def stream():
+        yield
+
+    deferred = transparent(is_held), asynccontextmanager(stream), contextmanager(lambda: (yield))
+    for function in deferred:
+        with pytest.raises(TypeError, match="would run after the lock is released"):
+            lock(function)()
+    assert lock(functools.wraps(is_held)(lambda: asyncio.run(is_held())))()
+    assert list(lock(lambda: (2 * number for number in (1, 2)))()) == [2, 4]
+
+
+async def test_async_decorator_rejects_a_wrapper_that_does_not_await(kv):
+    async def wrapper():
+        return kv.put("k", "unprotected")
+
+    with pytest.raises(TypeError, match="returned a coroutine"):
+        await decorate_async(kv.lock("wrapped"), wrapper)()
+
+
+async def test_leader_job_owns_its_leadership(kv, blocking):
+    async def is_owner(leadership):
+        return leadership.owned
+
+    assert await kv.run_as_leader("job", is_owner)
+    assert blocking.run_as_leader("job", lambda leadership: leadership.owned)
+
+
+async def test_lost_event_from_before_the_acquisition_reports_a_break(kv):
+    lock = kv.lock("monitored")
+    monitor = asyncio.create_task(lock.lost.wait())
+    with pytest.raises(LockLost):
+        async with lock:
+            await kv.break_lock("monitored", lock.token)
+    assert await monitor
+
+
+async def test_command_under_a_broken_lock_exits_as_lost(kv):
+    with pytest.raises(Stop) as stopped:
+        async with taken(kv.lock("script", ttl=600), "the lock") as lock:
+            await kv.break_lock("script", lock.token)
+    assert stopped.value.code == Exit.LOST
+
+
+async def test_deferred_waiters_keep_their_order_and_timeouts(kv):
+    lock = kv.lock("crowded")
+    order = []
+
+    @lock
+    async def work(number):
+        order.append(number)
+
+    async def are_admitted():
+        return len(await kv.locks("crowded")) == 1 + ADMITTED_MAX
+
+    async with kv.lock("crowded"):
+        waiters = asyncio.gather(*map(work, range(3 * ADMITTED_MAX)))
+        await eventually(are_admitted, "the first waiters are in the cluster")
+        assert await asyncio.create_task(lock.acquire(timeout=0.01)) is False
+        impatient = kv.lock("crowded", timeout=0)
+        calls = [impatient.acquire() for _ in range(3 * ADMITTED_MAX)]
+        assert set(map(type, await asyncio.gather(*calls, return_exceptions=True))) == {Locked}
+    await waiters
+    assert order == list(range(3 * ADMITTED_MAX))
+
+
+@pytest.mark.parametrize("limit", ["--user-leases-max", "--user-watches-max"])
+async def test_tasks_that_share_a_lock_succeed_under_a_low_user_limit(tmp_path, limit):
+    async with (
+        guarded_cluster(tmp_path, 1, options=[limit, "2"]) as cluster,
+        cluster.client_of("team") as team,
+    ):
+        lock = team.lock("team/crowded")
+
+        @lock
+        async def add():
+            return await team.increment("team/sum", holding=lock)
+
+        await asyncio.gather(*(add() for _ in range(20)))
+        assert (await team.get("team/sum")).value == b"20"
+
+
+async def test_waiters_fail_if_other_leases_use_up_the_limit(tmp_path):
+    async with (
+        guarded_cluster(tmp_path, 1, options=["--user-leases-max", "1"]) as cluster,
+        cluster.client_of("team") as team,
+        team.lock("team/other"),
+    ):
+        lock = team.lock("team/crowded")
+        errors = await asyncio.gather(*(lock.acquire() for _ in range(20)), return_exceptions=True)
+        assert set(map(type, errors)) == {LimitExceeded}
+
+
+def test_waiter_that_ends_with_its_loop_leaves_the_queue(cluster):
+    kv = AsyncClient(cluster.endpoints, timeout=30)
+    lock = kv.lock("left over", ttl=600, timeout=30)
+
+    async def is_waiting():
+        return len(await kv.locks("left over")) == 2
+
+    async def first():
+        await lock.acquire()
+        waiter = asyncio.create_task(lock.acquire())
+        await eventually(is_waiting, "the waiter is in the queue")
+        return waiter
+
+    async def second():
+        async with kv:
+            await lock.release()
+            async with lock:
+                return lock.owned
+
+    waiter = asyncio.run(first())
+    assert waiter.cancelled()
+    assert not asyncio.all_tasks(waiter.get_loop())
+    assert asyncio.run(second())
+
+
+@pytest.mark.parametrize("kind", ["resource", "loop lock"])
+def test_contended_local_lock_works_in_successive_loops(kind):
+    resource = FencedResource()
+    enter = LoopLock().current if kind == "loop lock" else lambda: resource.access_async(1)
+    events = []
+
+    async def use():
+        async with enter():
+            events.append("in")
+            await asyncio.sleep(0)
+            events.append("out")
+
+    async def contend():
+        await asyncio.gather(use(), use())
+
+    asyncio.run(contend())
+    asyncio.run(contend())
+    assert events == ["in", "out"] * 4
