@@ -1,0 +1,1 @@
+"""Generated programs that use locks and jobs on a real node, checked against a model."""
