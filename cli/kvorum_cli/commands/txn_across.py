@@ -126,7 +126,7 @@ def holds(compare: Compare, item: Item | None) -> bool:
 async def _run(t: Transaction, operation: Operation) -> OperationResult:
     match operation:
         case Put(key=key, value=value):
-            t.put(key, value)
+            t.put(key, value, keep_ttl=False)
             return PutResult(NO_REVISION)
         case Get(key=key):
             return await t.get(key)

@@ -24,6 +24,7 @@ from types import FrameType
 from typing import Any, Generic, TypeVar
 
 from kvorum._errors import ClientClosed
+from kvorum._interrupts import is_interrupt
 from kvorum._io.caller import ignore_error
 from kvorum._io.green import Inbox, create_hub, current_greenlet, thread_id, thread_or_greenlet
 from kvorum._io.loop_runner import LoopRunner
@@ -216,7 +217,9 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
         def call_back() -> None:
             try:
                 outcome = partial(report, function(*args, **kwargs), None)
-            except Exception as error:  # noqa: BLE001 - raised where the result is awaited
+            except Exception as error:  # raised where the result is awaited
+                if is_interrupt(error):
+                    raise  # `LoopThread.run` abandons the call, as after Ctrl-C
                 outcome = partial(report, None, error)
             present.loop.post(outcome)
 

@@ -12,6 +12,7 @@ from kvorum._errors import (
     DeadlineExceeded,
     InvalidRequest,
 )
+from kvorum._interrupts import is_interrupt
 from kvorum._kv.fence import Holding, fences_of
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.coordinator import (
@@ -112,8 +113,9 @@ class TransactionMethods(KeyValue):
 
         The first retries follow a random delay. After that, transactions that compete for the same
         keys take turns, so that every client makes progress. An exception from `function` discards
-        the writes. It propagates if the reads were valid; otherwise `function` runs again. When the
-        attempts or the time run out, the error of the last attempt is raised.
+        the writes. It propagates if the reads were valid; otherwise `function` runs again. An
+        exception from a signal handler, such as Celery's soft time limit, always propagates. When
+        the attempts or the time run out, the error of the last attempt is raised.
 
         Args:
             function: A coroutine function (a plain function for `Client`) that receives the
@@ -173,6 +175,8 @@ class TransactionMethods(KeyValue):
                             release()
                         return result
                 except RETRIED as error:
+                    if error.__context__ is not None and is_interrupt(error):
+                        raise  # the function's cleanup after a time limit has failed
                     last_error, attempted = error, t._attempted
                     read_failures = (
                         read_failures + 1 if attempted and not t._parts.has_writes else 0

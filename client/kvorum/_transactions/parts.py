@@ -174,13 +174,15 @@ class Scanned:
 class Parts:
     """Records what one transaction has read, and buffers its writes until it commits."""
 
-    __slots__ = ("_reads", "_revisions", "_scans", "appends", "writes")
+    __slots__ = ("_reads", "_revisions", "_scans", "appends", "expiring", "writes")
 
     def __init__(self) -> None:
         self.writes: dict[bytes, Write] = {}
         """The buffered writes by key."""
         self.appends: list[tuple[bytes, bytes]] = []
         """The prefix and value of each sequential put."""
+        self.expiring: set[bytes] = set()
+        """The keys that were read with a lease or TTL, and have not been deleted since."""
         self._revisions: dict[int, int] = {}
         self._reads: dict[bytes, int] = {}
         self._scans: list[Scanned] = []
@@ -230,8 +232,14 @@ class Parts:
         Return `item` with the transaction's buffered write to that key applied, if there is one.
         """
         self._reads[key] = 0 if item is None else item.mod_revision
+        self._note_expiry(item)
         write = self.writes.get(key)
         return item if write is None else written_item(key, write, item)
+
+    def _note_expiry(self, item: Item | None) -> None:
+        # After a put or delete, the application reads its own write instead of `item`.
+        if item and item.lease and not isinstance(self.writes.get(item.key), (Put, Delete)):
+            self.expiring.add(item.key)
 
     async def scan(
         self,
@@ -258,6 +266,7 @@ class Parts:
             nonlocal left
             for key, item in found:
                 scanned.reach(key)
+                self._note_expiry(item)
                 if item is not None:
                     scanned.counts[table.group_of(key)] += 1
                 effective_item = written_item(key, own[key], item) if key in own else item
@@ -283,6 +292,8 @@ class Parts:
         any earlier buffered write to the same key.
         """
         self.writes[key] = combined(self.writes.get(key), write)
+        if isinstance(write, Delete):
+            self.expiring.discard(key)
 
     # --- Committing ---
 

@@ -197,7 +197,7 @@ class RevertMethods(KeyValue):
                         if value is None:
                             t.delete(key)
                         else:
-                            t.put(key, value)
+                            t.put(key, value, keep_ttl=False)
                 break
             unchanged, reverted = [], []
             for start in range(0, len(rows), READ_KEYS_MAX):

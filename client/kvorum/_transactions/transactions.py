@@ -16,6 +16,7 @@ import asyncio
 import weakref
 from _thread import RLock  # gevent replaces `threading.RLock`
 from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import suppress
 from operator import index
 from types import TracebackType
 from typing import Literal, Self, SupportsIndex, TypeAlias, TypeVar
@@ -49,10 +50,11 @@ from kvorum._errors import (
     Unavailable,
     UnknownOutcome,
 )
+from kvorum._interrupts import is_interrupt
 from kvorum._io.caller import Caller, Pending
 from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
-from kvorum._io.user_warning import prepare_warning, warn_if_string
+from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
 from kvorum._kv.fence import Fence, check_cluster, find_loss
 from kvorum._kv.jobs import AnyJob, AnyQueue, Completion
 from kvorum._kv.key_dict import KeyDict
@@ -341,7 +343,7 @@ class Transaction:
         *,
         lease: SupportsIndex | None = None,
         ttl: Duration | None = None,
-        keep_ttl: bool = False,
+        keep_ttl: bool | None = None,
     ) -> None:
         """Store a value when the transaction commits.
 
@@ -353,7 +355,8 @@ class Transaction:
             value: The value.
             lease: A `Lease` or a lease id. The key is deleted when the lease ends.
             ttl: Delete the key this many seconds after the commit.
-            keep_ttl: Keep the key's current lease or TTL, if it has one.
+            keep_ttl: True keeps the key's current lease or TTL, and False removes it. By default it
+                is removed, with a warning if the transaction has read the key.
 
         Raises:
             InvalidRequest: The key is reserved, or the transaction has ended.
@@ -371,6 +374,12 @@ class Transaction:
             as_ttl_ms(ttl)
         if (lease := asynchronous(lease)) is not None:
             as_int64(index(lease), "lease")
+        if keep_ttl is None and lease is None and ttl is None and name in self._parts.expiring:
+            warn_application(
+                "put removes the ttl or lease of a key that the transaction has read, so the key "
+                "will not expire; pass keep_ttl=True to keep it, or keep_ttl=False to remove it "
+                "without a warning"
+            )
         kind = KeepingPut if keep_ttl else Put
         self._write(name, kind(name, as_bytes(value, "value"), lease=lease, ttl=ttl))
 
@@ -558,7 +567,7 @@ class Transaction:
         """Validate the reads that may have caused `error`. If that fails, raise the failure for
         `run_transaction`, or add a note to `error` for a `with` block, which cannot retry.
         """
-        is_unrelated = isinstance(error, _UNRELATED_TO_READS) or not isinstance(error, Exception)
+        is_unrelated = isinstance(error, _UNRELATED_TO_READS) or is_interrupt(error)
         if is_unrelated or not self._parts.has_observed:
             return
         self._parts.writes.clear()
@@ -573,11 +582,12 @@ class Transaction:
         except KvorumError as failure:
             if self._retries is not None:
                 raise failure from error
-            verb = "were" if isinstance(failure, Conflict) else "may have been"
-            error.add_note(
-                f"The transaction's reads {verb} stale, so this error may describe a state that "
-                f"never existed; {_USE_RUN_TRANSACTION}."
-            )
+            were = "were" if isinstance(failure, Conflict) else "may have been"
+            with suppress(AttributeError):  # a frozen dataclass accepts no notes
+                error.add_note(
+                    f"The transaction's reads {were} stale, so this error may describe a state "
+                    f"that never existed; {_USE_RUN_TRANSACTION}."
+                )
 
     async def _check_fences(self) -> None:
         if self._fences and (loss := await find_loss(self._caller, self._fences, self._timeout)):
@@ -685,7 +695,7 @@ def _check_sizes(parts: Mapping[int, TransactionPart]) -> None:
     """Raise `LimitExceeded` if a transaction's reads and writes in any one partition exceed the
     request size limit. This check runs before any key is locked.
     """
-    size = max(part.ByteSize() for part in parts.values())
+    size = max((part.ByteSize() for part in parts.values()), default=0)
     if size > REQUEST_BYTES_MAX:
         raise LimitExceeded(
             f"the transaction has {size} bytes in one partition; the limit is {REQUEST_BYTES_MAX}"

@@ -106,7 +106,7 @@ class TypedTransaction(Generic[T]):
         *,
         lease: SupportsIndex | None = None,
         ttl: Duration | None = None,
-        keep_ttl: bool = False,
+        keep_ttl: bool | None = None,
     ) -> None:
         """Encode `value` now, and store it when the transaction commits.
 

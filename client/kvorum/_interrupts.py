@@ -1,0 +1,53 @@
+"""Recognize interrupts: exceptions that stop the application's code from outside.
+
+The time limits of Celery and RQ are plain exceptions that a signal handler raises once. The SDK
+must neither retry after an interrupt nor replace it, because the application would never see it.
+"""
+
+import inspect
+import signal
+from itertools import pairwise
+from traceback import walk_tb
+from types import FrameType
+
+
+def is_interrupt(error: BaseException) -> bool:
+    """Return whether `error` is an interrupt, or was raised while handling one."""
+    if not isinstance(error, Exception):
+        return True
+    related: list[BaseException] = [error]
+    seen: set[int] = set()
+    while related:
+        current = related.pop()
+        if id(current) in seen:  # a member of a group can have the group as its context
+            continue
+        seen.add(id(current))
+        frames = [frame for frame, _ in walk_tb(current.__traceback__)]
+        # The first frame has caught the exception. If it is a handler, it was not interrupted.
+        if _has_signal_handler(frames[1:]):
+            return True
+        if isinstance(current, ExceptionGroup):
+            related += current.exceptions
+        # An interrupt that an outer frame has caught does not count: this code is its cleanup.
+        context = current.__context__
+        caught = None if context is None else context.__traceback__
+        if context is not None and caught is not None and caught.tb_frame in frames:
+            related.append(context)
+    return False
+
+
+def _has_signal_handler(frames: list[FrameType]) -> bool:
+    handlers = map(signal.getsignal, signal.valid_signals())
+    installed = [getattr(handler, "__code__", None) for handler in handlers if callable(handler)]
+    # The arguments also identify a handler that is wrapped, or is no longer installed.
+    return any(frame.f_code in installed or _has_signal_arguments(frame) for frame in frames)
+
+
+def _has_signal_arguments(frame: FrameType) -> bool:
+    """Return whether the function of `frame` received a signal number and a frame."""
+    names, rest, _, variables = inspect.getargvalues(frame)
+    arguments = [variables.get(name) for name in names]
+    if rest is not None and type(variables.get(rest)) is tuple:
+        arguments += variables[rest]
+    # `isinstance` would evaluate a lazy object of the application, such as Django's `request.user`.
+    return (int, FrameType) in pairwise(map(type, arguments))

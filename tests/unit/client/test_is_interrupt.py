@@ -1,0 +1,42 @@
+"""Exceptions from signal handlers. `test_transaction_model.py` covers the kinds of handler."""
+
+import signal
+
+import pytest
+
+from kvorum._interrupts import is_interrupt
+
+
+@pytest.fixture
+def call_as_handler():
+    def call(handler):
+        signal.signal(signal.SIGUSR1, handler)
+        signal.raise_signal(signal.SIGUSR1)
+
+    previous = signal.getsignal(signal.SIGUSR1)
+    yield call
+    signal.signal(signal.SIGUSR1, previous)
+
+
+def fail(*arguments):
+    raise LookupError
+
+
+def test_group_is_interrupt_only_if_a_member_is(call_as_handler):
+    with pytest.raises(LookupError) as raised:
+        call_as_handler(fail)
+    assert is_interrupt(ExceptionGroup("tasks", [ValueError(), raised.value]))
+    assert not is_interrupt(ExceptionGroup("tasks", [ValueError()]))
+
+
+def test_exception_caught_inside_handler_is_not_interrupt(call_as_handler):
+    results = []
+
+    def handler(number, frame):
+        try:
+            fail()
+        except LookupError as error:
+            results.append(is_interrupt(error))
+
+    call_as_handler(handler)
+    assert results == [False]
