@@ -215,6 +215,7 @@ class Locked(KvorumError):
     """The call timed out while waiting for a lock, or for a key that a transaction has locked."""
 
     _has_yielded = False
+    _may_be_prepared = False
 
 
 class TransactionAborted(KvorumError):

@@ -45,13 +45,11 @@ entry, but may still apply the request that was sent to it.
 """
 
 
-# In a cluster below feature level 5, the leader can reject a prepare request without checking
-# whether it is a retry of one that succeeded.
-class MaybePrepared(Locked):
-    """A `Locked` error in response to a retried prepare request of a two-phase commit.
-
-    An earlier attempt may have succeeded, so the transaction may hold locks despite this error.
-    """
+def may_be_prepared(error: KvorumError) -> bool:
+    """Return whether a group may hold locks, although its prepare request failed with `error`."""
+    if isinstance(error, Locked):
+        return error._may_be_prepared
+    return isinstance(error, UnknownOutcome)
 
 
 def identity_of(text: str) -> TransactionId:
@@ -184,11 +182,7 @@ class Coordinator:
 
     def _prepared(self, responses: Answers) -> None:
         errors = {group: one for group, one in responses.items() if isinstance(one, KvorumError)}
-        self._locked -= {
-            group
-            for group, error in errors.items()
-            if not isinstance(error, (UnknownOutcome, MaybePrepared))
-        }
+        self._locked -= {group for group, error in errors.items() if not may_be_prepared(error)}
         for group, error in errors.items():
             if isinstance(error, (UnknownOutcome, DeadlineExceeded)):
                 raise DeadlineExceeded(

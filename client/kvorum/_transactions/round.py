@@ -11,7 +11,7 @@ from kvorum._core.call import CommandCall, Request, response_lost
 from kvorum._core.results import DECIDED, PREPARED, RECOVERED
 from kvorum._errors import InvalidRequest, KvorumError, Locked, TransactionAborted
 from kvorum._io.caller import Caller, Pending
-from kvorum._transactions.coordinator import Answers, MaybePrepared
+from kvorum._transactions.coordinator import Answers
 from kvorum_proto.command_pb2 import (
     CommandBatch,
     Submission,
@@ -67,8 +67,8 @@ def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
     have succeeded, so two errors are replaced:
 
     - `TransactionAborted` becomes `UnknownOutcome` if an earlier copy may have committed.
-    - `Locked` becomes `MaybePrepared` if an earlier copy may have prepared the transaction, which
-      would then hold locks.
+    - `Locked` is marked if an earlier copy may have prepared the transaction, which would then hold
+      locks.
     """
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure
@@ -77,7 +77,9 @@ def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
         # An earlier copy may have been in time, and its record may have been deleted since.
         return response_lost(call, str(failure))
     if isinstance(failure, Locked) and message.HasField("prepare"):
-        return MaybePrepared(str(failure))
+        # Below feature level 5, a leader can reject the retry of a prepare that has succeeded.
+        failure = Locked(str(failure))
+        failure._may_be_prepared = True
     return failure
 
 

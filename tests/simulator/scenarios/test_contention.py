@@ -10,7 +10,7 @@ import pytest
 
 from kvorum import Conflict, DeadlineExceeded, Locked
 from kvorum._io.transaction_ids import new_identity
-from kvorum._transactions.coordinator import MaybePrepared
+from kvorum._transactions.coordinator import may_be_prepared
 from kvorum._transactions.reservation import Reservation
 from kvorum._transactions.round import send_round
 from kvorum_proto.command_pb2 import Prepare, Submission, TransactionPart
@@ -140,7 +140,9 @@ def test_retried_prepare_rejected_at_admission_is_reported_as_maybe_prepared():
                 for stream in list(process._streams.values()):
                     stream._break("the connection was reset")
                 setup.cluster.network.unclog(node.number, process.endpoint)
-                assert isinstance((await responses)[group], MaybePrepared)
+                response = (await responses)[group]
+                assert type(response) is Locked
+                assert may_be_prepared(response)
 
         async def scan(process):
             async with process.client() as kv:

@@ -17,7 +17,6 @@ from kvorum import (
 from kvorum._errors import from_wire
 from kvorum._transactions.coordinator import (
     Coordinator,
-    MaybePrepared,
     Phase,
     identity_of,
     primary_of,
@@ -254,8 +253,10 @@ def test_transaction_id_round_trips_through_text() -> None:
 def test_abort_reaches_group_whose_retried_prepare_was_rejected_as_locked():
     groups = Groups()
     groups.send(OTHER, groups.coordinator.messages()[OTHER])  # the response is lost
+    rejection = Locked("a reader is waiting")
+    rejection._may_be_prepared = True
     with pytest.raises(Locked):
-        groups.coordinator.answered({OTHER: MaybePrepared("a reader is waiting")})
+        groups.coordinator.answered({OTHER: rejection})
     groups.send_last_message()
     assert groups.values() == [None, None]
     assert groups.is_free()
