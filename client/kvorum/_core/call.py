@@ -125,9 +125,13 @@ class Call:
         # `Link.disown` puts the copy in its table of in-flight requests, so that a late response is
         # discarded. The original stays pending and can be resent.
         settled = copy(self)
-        settled.promise = Outcome()
-        settled.promise.set_result(None)
+        settled.drop_promise()
         return settled
+
+    def drop_promise(self) -> None:
+        """Replace the promise with a completed one that refers to nothing."""
+        self.promise = Outcome()
+        self.promise.set_result(None)
 
 
 class QueryCall(Call):

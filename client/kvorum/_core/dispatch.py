@@ -403,6 +403,7 @@ class Dispatcher:
             )
             self.pending.fail(call, failure_at_deadline(call, self.describe(), reachable))
         for route in self._routes.values():
+            route.discard_completed()
             self._review_target(route, route in unanswered, now)
         self.directory.end_dead_streams(now)
         for link in self.directory.forget():
@@ -542,11 +543,7 @@ class Dispatcher:
                 route.confirm(link, now)
                 call.start_over(error)
                 self._retries.add(call, error, now)
-            case wire.LIMIT_EXCEEDED | wire.REQUEST_IDS_FULL | wire.PERMISSION_DENIED if (
-                isinstance(call, CommandCall) and call.maybe_applied
-            ):
-                # Sessions do not store these errors, so another copy may have been applied, for
-                # example before the user lost the permission.
+            case _ if _hides_outcome(call, error):
                 self.pending.fail(call, response_lost(call, error.message))
             case wire.LIMIT_EXCEEDED if _is_session_full(call, error):
                 call.start_over(error)  # the new attempt acknowledges the results received so far
@@ -638,6 +635,17 @@ class Dispatcher:
             route.rejections.pop(link, None)
             if route.target is link:
                 route.search(now)
+
+
+def _hides_outcome(call: Request, error: wire.Error) -> bool:
+    """Return whether another copy of the rejected write `call` may have been applied."""
+    if not isinstance(call, CommandCall) or not call.maybe_applied:
+        return False
+    if error.code == wire.LEASE_NOT_FOUND:
+        # Without a session, the retry of a successful revocation gets this error.
+        return call.session is None and call.arm == "lease_revoke"
+    # Sessions do not store these errors. For example, the user may have just lost the permission.
+    return error.code in (wire.LIMIT_EXCEEDED, wire.REQUEST_IDS_FULL, wire.PERMISSION_DENIED)
 
 
 def _is_session_full(call: Request, error: wire.Error) -> bool:

@@ -125,6 +125,14 @@ class Route:
             return self.queries
         return self.urgent if call.urgent else self.commands
 
+    def discard_completed(self) -> None:
+        """Remove completed calls from the front of the queues, which nothing else shortens during
+        an outage. The last call stays, so that the search for a node continues.
+        """
+        for queue in (self.urgent, self.commands, self.queries):
+            while len(queue) > 1 and queue[0].promise.done():
+                queue.popleft().queued = False
+
     def set_target(self, link: Link, now: float, *, trusted: bool) -> None:
         """Send this group's requests on the connection `link` from now on."""
         self.target = link

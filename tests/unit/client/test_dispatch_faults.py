@@ -7,6 +7,7 @@ successful increment counts once, a failed one not at all, and one with an unkno
 once. Every call must complete after the faults stop.
 """
 
+import weakref
 from random import Random
 
 import pytest
@@ -18,7 +19,7 @@ from kvorum._core.results import INCREMENT
 from kvorum._errors import UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, Replies, ServerFrame
-from tests.unit.client.dispatcher_setup import GROUP, NODES, Setup, done, error_result
+from tests.unit.client.dispatcher_setup import GROUP, NODES, Setup, done, error_of, error_result
 
 Arrival = tuple[float, Link, int, int, wire.Submission]
 Answer = tuple[float, Link, int, int, wire.Result]
@@ -241,3 +242,14 @@ def test_follower_is_rarely_asked_while_connection_to_leader_opens_slowly() -> N
             setup.answer(request, error_result(wire.NOT_LEADER, leader=setup.leader))
             asked += 1
     assert 2 <= asked <= 5
+
+
+def test_failed_calls_do_not_accumulate_or_keep_their_errors_during_outage() -> None:
+    setup = Setup()
+    outcomes = [start(timeout=0.1) for start in (setup.get, setup.put) * 10]
+    setup.pass_time(0.2)
+    errors = [weakref.ref(error_of(outcome)) for outcome in outcomes]
+    del outcomes
+    assert not any(error() for error in errors)
+    route = setup.dispatcher.route(GROUP)
+    assert len(route.queries) == len(route.commands) == 1
