@@ -4,13 +4,20 @@
 
 import hashlib
 import math
+import re
 import struct
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from kvorum._blocking_client import Client
+from kvorum._core.endpoints import parse_endpoints
+from kvorum._core.namespace import Namespace
 from kvorum._errors import Conflict, InvalidRequest, KvorumError, OutOfBounds
+from kvorum._kv.circuit_breaker import OUTAGES, CircuitBreaker
 from kvorum._types import Item
 
 try:
@@ -22,6 +29,7 @@ except ImportError as error:
 __all__ = ["KvorumStorage"]
 
 _PREFIX = b"limits/"
+_PROBE_PREFIX = _PREFIX + b"probe-"
 _NAME_BYTES_MAX = 200
 _HIT = struct.Struct(">dQ")
 """The time and the cost of a hit in a moving window."""
@@ -29,6 +37,9 @@ _HIT = struct.Struct(">dQ")
 
 class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     """Stores rate limits in expiring keys under ``limits/``.
+
+    After a call has timed out, further calls raise `Unavailable` immediately, until a background
+    probe finds that their partition is available.
 
     Args:
         uri: ``kvorum://[user:password@][host:port,...][/namespace]``.
@@ -45,21 +56,26 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
         self, uri: str = "kvorum://", wrap_exceptions: bool = False, **options: Any
     ) -> None:
         super().__init__(uri, wrap_exceptions)
-        parts = urlsplit(uri)
-        if parts.query or parts.fragment:
-            raise ConfigurationError("a kvorum:// URI cannot contain ? or #; use storage options")
-        given = {
-            "endpoints": parts.netloc.rpartition("@")[2],
-            "user": parts.username,
-            "password": parts.password,
-            "namespace": parts.path.strip("/"),
-        }
-        options = {name: unquote(text) for name, text in given.items() if text} | options
+        options = _client_options(uri, options)
         try:
             self.client = Client(**options)
         except InvalidRequest as error:
             raise ConfigurationError(str(error)) from None
         self.client._thread.warns_if_dropped = False  # `limits` never closes a storage
+        self._breaker = CircuitBreaker(self.client._original, _PROBE_PREFIX)
+
+    @contextmanager
+    def _client_for(self, stored: bytes | None) -> Iterator[Client]:
+        """Yield the client for calls on the key `stored`, or on all partitions if it is None."""
+        client, breaker = self.client._local(), self._breaker
+        if breaker.client is not client._original:  # the probes do not run in a forked child
+            breaker = self._breaker = CircuitBreaker(client._original, _PROBE_PREFIX)
+        breaker.check(stored)
+        try:
+            yield client
+        except OUTAGES as error:
+            client._thread.run(partial(self._breaker.trip, str(error)))
+            raise
 
     @property
     def base_exceptions(self) -> type[Exception]:
@@ -69,7 +85,8 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     def check(self) -> bool:
         """Return whether the partitions respond."""
         try:
-            list(self.client.scan(prefix=_PREFIX, limit=1))
+            with self._client_for(None) as client:
+                list(client.scan(prefix=_PREFIX, limit=1))
         except KvorumError:
             return False
         return True
@@ -80,14 +97,24 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
 
     def clear(self, key: str) -> None:
         """Delete a fixed or moving window."""
-        self.client.delete(_stored(key))
-        self.client.delete(_stored(key, "moving"))
+        self._delete(_stored(key))
+        self._delete(_stored(key, "moving"))
+
+    def _read(self, stored: bytes) -> Item | None:
+        with self._client_for(stored) as client:
+            return client.get(stored)
+
+    def _delete(self, stored: bytes) -> None:
+        with self._client_for(stored) as client:
+            client.delete(stored)
 
     # --- Fixed window ---
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         """Add to a window, which starts with its first hit, and return its count."""
-        return self.client.increment(_stored(key), amount, ttl=expiry)
+        stored = _stored(key)
+        with self._client_for(stored) as client:
+            return client.increment(stored, amount, ttl=expiry)
 
     def get(self, key: str) -> int:
         """Return the count of a window."""
@@ -95,12 +122,15 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
 
     def get_expiry(self, key: str) -> float:
         """Return the Unix time at which a window ends."""
-        item = self.client.get(_stored(key))
-        lease = self.client.lease_info(item.lease, of_key=item.key) if item and item.lease else None
+        item = self._read(_stored(key))
+        if item is None or not item.lease:
+            return time.time()
+        with self._client_for(item.key) as client:
+            lease = client.lease_info(item.lease, of_key=item.key)
         return time.time() + (lease.remaining if lease else 0)
 
     def _count(self, stored: bytes) -> int:
-        item = self.client.get(stored)
+        item = self._read(stored)
         return 0 if item is None else int(item.value)
 
     # --- Moving window ---
@@ -108,7 +138,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         """Record a hit if the last `expiry` seconds have capacity for it."""
         stored = _stored(key, "moving")
-        item = self.client.get(stored)
+        item = self._read(stored)
         # Each conflict is another accepted hit, so some client always makes progress.
         while True:
             hits = [*_recent_hits(item, expiry), (time.time(), amount)]
@@ -118,7 +148,8 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
                 return True
             value = b"".join(_HIT.pack(*hit) for hit in hits)
             try:
-                self.client.compare_and_set(stored, value, expected=item, ttl=expiry)
+                with self._client_for(stored) as client:
+                    client.compare_and_set(stored, value, expected=item, ttl=expiry)
             except Conflict as conflict:
                 item = conflict.current
             else:
@@ -126,7 +157,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the time of a window's oldest hit, and its count."""
-        hits = _recent_hits(self.client.get(_stored(key, "moving")), expiry)
+        hits = _recent_hits(self._read(_stored(key, "moving")), expiry)
         return min((at for at, _ in hits), default=time.time()), sum(cost for _, cost in hits)
 
     # --- Sliding window counter ---
@@ -138,7 +169,8 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
         previous, current, remaining = _sliding_windows(key, expiry)
         maximum = limit - math.floor(self._count(previous) * remaining / expiry)
         try:
-            self.client.increment(current, amount, maximum=maximum, ttl=2 * expiry)
+            with self._client_for(current) as client:
+                client.increment(current, amount, maximum=maximum, ttl=2 * expiry)
         except OutOfBounds:
             return False
         return True
@@ -152,7 +184,51 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     def clear_sliding_window(self, key: str, expiry: int) -> None:
         """Delete the previous and the current window."""
         for stored in _sliding_windows(key, expiry)[:2]:
-            self.client.delete(stored)
+            self._delete(stored)
+
+
+def _client_options(uri: str, options: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments of `Client` in `uri`, overridden by `options`.
+
+    In a malformed URI, any part can contain the password. The error therefore quotes nothing, and
+    does not have a parser's error as its context.
+    """
+    problem = "cannot be parsed"
+    with suppress(ValueError):
+        parts = urlsplit(uri)
+        texts = {
+            "endpoints": parts.netloc.rpartition("@")[2],
+            "user": parts.username,
+            "password": parts.password,
+            "namespace": parts.path.strip("/"),
+        }
+        given = {
+            name: unquote(text) for name, text in texts.items() if text and name not in options
+        }
+        if parts.query or parts.fragment:
+            problem = "cannot contain ? or #; use storage options"
+        elif ":" in parts.netloc and re.search(r"@($|/|[^/]*:)", parts.path):
+            # In "ada:12/34@host:7400", the endpoint would be "ada:12", which later errors quote.
+            problem = "has a / before the @"
+        elif not _is_valid(parse_endpoints, given.get("endpoints")):
+            problem = "has an invalid host or port"
+        elif not _is_valid(Namespace, given.get("namespace")):
+            problem = "has an invalid namespace"
+        else:
+            return given | options
+    raise ConfigurationError(
+        f"a kvorum:// URI {problem}. Write kvorum://[user:password@][host:port,...][/namespace], "
+        "and percent-encode special characters, such as / as %2F and @ as %40"
+    )
+
+
+def _is_valid(parse: Callable[[str], object], text: str | None) -> bool:
+    try:
+        if text is not None:
+            parse(text)
+    except InvalidRequest:
+        return False
+    return True
 
 
 def _stored(key: str, window: str | int = "fixed") -> bytes:

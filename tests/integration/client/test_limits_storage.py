@@ -1,8 +1,13 @@
 """The ``kvorum://`` storage, with Flask-Limiter and against the memory storage of `limits`."""
 
+import gc
 import random
 import socket
+import subprocess
+import sys
+import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -14,6 +19,8 @@ from limits.errors import ConfigurationError, StorageError
 from limits.storage import MemoryStorage
 from limits.strategies import STRATEGIES
 
+from kvorum import ClientClosed, Unavailable
+from kvorum._kv.circuit_breaker import OUTAGES
 from kvorum.limits import KvorumStorage
 from kvorum.testing import Cluster
 
@@ -109,3 +116,145 @@ def test_unreachable_cluster_fails_check_and_raises_storage_error(storage):
 def test_invalid_uri_is_rejected(text):
     with pytest.raises(ConfigurationError):
         KvorumStorage(text)
+
+
+@pytest.mark.parametrize("host", ["@127.0.0.1:1", "@127.0.0.1:1/shop", "@", "@127.0.0.1:x"])
+@pytest.mark.parametrize(
+    "password", ["XX/XX", "XX?XX", "XX#XX", "[XX]", "XX\u2100XX", "77/XX", "77/{XX", "X@XX/XX"]
+)
+def test_uri_error_contains_no_part_of_password(password, host):
+    with pytest.raises(ConfigurationError, match="percent-encode") as raised:
+        KvorumStorage(f"kvorum://ada:{password}{host}")
+    assert not any(part in str(raised.value) for part in ("XX", "77"))
+    assert raised.value.__context__ is None
+
+
+def test_uri_accepts_encoded_password_and_namespace_with_at_sign():
+    with KvorumStorage("kvorum://ada:X%2FX@127.0.0.1:1/ada@example.org").client as client:
+        assert client._original._caller.name_prefix == b"ada@example.org/"
+
+
+# --- Outages ---
+
+NOT_SENT = "the request was not sent"
+FORKING_SERVER = f"""
+import os, sys
+from kvorum import Unavailable
+from kvorum._kv.circuit_breaker import OUTAGES
+from kvorum.limits import KvorumStorage
+
+storage = KvorumStorage(sys.argv[1], timeout=0.1)
+
+def hit_twice():
+    for _ in range(2):
+        try:
+            storage.incr("a", 60)
+        except Unavailable as error:
+            print("rejected" if "{NOT_SENT}" in str(error) else "tried", flush=True)
+
+hit_twice()
+if os.fork():
+    os.wait()
+else:
+    hit_twice()
+"""
+
+
+@pytest.fixture
+def unreachable():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        yield f"kvorum://127.0.0.1:{unused.getsockname()[1]}"
+
+
+def wait_until(condition):
+    while not condition():
+        threading.Event().wait(0.02)
+
+
+def is_counted(storage, key):
+    try:
+        return storage.incr(key, 3600) > 0
+    except OUTAGES:
+        return False
+
+
+@pytest.mark.parametrize(("fail", "recover"), [("kill", "start"), ("pause", "resume")])
+def test_storage_fails_immediately_until_outage_ends(fail, recover):
+    with Cluster(nodes=1, partitions=4) as cluster:
+        storage = KvorumStorage(f"kvorum://{cluster.endpoints}/shop", timeout=1)
+        with storage.client:
+            wait_until(storage.check)
+            getattr(cluster.nodes[0], fail)()
+            assert not is_counted(storage, "a")
+            for strategy in STRATEGIES.values():
+                limiter = strategy(storage)
+                for method in (limiter.hit, limiter.test, limiter.get_window_stats, limiter.clear):
+                    with pytest.raises(Unavailable, match=NOT_SENT):
+                        method(parse("5/hour"), method.__name__)
+            assert not storage.check()
+            getattr(cluster.nodes[0], recover)()
+            wait_until(storage.check)
+            wait_until(lambda: is_counted(storage, "a"))
+            assert storage.client.count(timeout=30) == 1, "a probe has stored a key"
+
+
+def test_failover_rejects_no_hit():
+    with Cluster(nodes=3) as cluster:
+        storage = KvorumStorage(f"kvorum://{cluster.endpoints}", timeout=60)
+        with storage.client:
+            assert storage.incr("a", 3600) == 1
+            cluster.leader().kill()
+            assert [storage.incr("a", 3600) for _ in range(2)] == [2, 3]
+
+
+def test_outage_of_some_partitions_spares_the_others():
+    with Cluster(nodes=4, partitions=4) as cluster:
+        storage = KvorumStorage(f"kvorum://{cluster.endpoints}", timeout=1)
+        with storage.client, cluster.client(timeout=30) as kv:
+            wait_until(storage.check)
+            killed = {node.address for node in cluster.nodes[:2]}
+            by_survival = {
+                not killed <= set(kv.partition_of(f"limits/{key}/fixed").replicas): key
+                for key in "abcdefghijklmnop"
+            }
+            for node in cluster.nodes[:2]:
+                node.kill()
+            assert not is_counted(storage, by_survival[False])
+            wait_until(lambda: is_counted(storage, by_survival[True]))
+            with pytest.raises(Unavailable, match=NOT_SENT):
+                storage.get(by_survival[False])
+
+
+def test_child_forked_during_outage_has_its_own_probes(unreachable):
+    output = subprocess.check_output([sys.executable, "-c", FORKING_SERVER, unreachable], text=True)
+    assert output.split() == ["tried", "rejected"] * 2
+
+
+def test_client_closed_during_outage_raises_client_closed(unreachable):
+    storage = KvorumStorage(unreachable, timeout=0.1)
+    with storage.client:
+        assert not storage.check()
+    with pytest.raises(ClientClosed):
+        storage.get("a")
+
+
+@pytest.mark.parametrize("fail", ["kill", "pause"])
+@pytest.mark.parametrize("call", [KvorumStorage.check, lambda storage: is_counted(storage, "a")])
+def test_storage_dropped_during_outage_is_freed_and_stops_its_thread(fail, call):
+    with Cluster(nodes=1) as cluster:
+        storage = KvorumStorage(f"kvorum://{cluster.endpoints}", timeout=0.5)
+        while not call(storage):
+            pass
+        getattr(cluster.nodes[0], fail)()
+        while call(storage):
+            pass
+        reference, runner = weakref.ref(storage), storage.client._thread._runner
+        del storage
+
+        def has_stopped():
+            gc.collect()
+            return runner.is_gone
+
+        wait_until(has_stopped)
+        assert reference() is None
