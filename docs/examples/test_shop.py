@@ -1,4 +1,4 @@
-"""Runs the shop under real application servers, which `make app-servers` installs."""
+"""Runs the shop and two smaller programs under the servers that `make app-servers` installs."""
 
 import os
 import signal
@@ -45,6 +45,49 @@ print("queued", flush=True)
 for result in results:
     print(result.get(timeout=60, interval=0.05))
 """
+HANGING_TASK = """
+import threading, kvorum
+from celery import Celery
+celery, kv = Celery("hanging", config_source="celeryconfig"), kvorum.Client(timeout=30)
+
+@celery.task(name="buy", soft_time_limit=3)
+def buy(hangs_in):
+    def sell(t):
+        t.get("stock")
+        t.put(f"orders/{hangs_in}", "sold")
+        if kv.increment(f"attempts/{hangs_in}") == 1:
+            kv.increment("stock", -1)  # makes the transaction's read stale
+            if hangs_in == "sdk":
+                kv.lock("checkout").acquire()
+            threading.Event().wait()
+    kv.run_transaction(sell)
+
+if __name__ == "__main__":
+    results = [buy.delay("sdk"), buy.delay("own code")]
+    print("queued", flush=True)
+    for result in results:
+        print(type(result.get(timeout=60, interval=0.05, propagate=False)).__name__)
+"""
+LOCK_FORMS = ("fresh", "shared", "fresh-reentrant", "shared-reentrant")
+BANK = f"""
+import kvorum
+from fastapi import Depends, FastAPI
+app, kv = FastAPI(), kvorum.Client(timeout=30)
+
+def new_lock(form):
+    return kv.lock(form, ttl=60, timeout=60, reentrant="reentrant" in form)
+
+shared = {{form: new_lock(form) for form in {LOCK_FORMS}}}
+
+def account_lock(form: str):
+    with shared[form] if "shared" in form else new_lock(form) as lock:
+        yield lock
+
+@app.post("/{{form}}")
+def deposit(form: str, lock=Depends(account_lock)):
+    kv.put(form, str(int(kv.get(form).value) + 1), holding=lock)
+"""
+DEPOSITS = 100
 
 
 @pytest.fixture
@@ -113,10 +156,15 @@ def test_web_server_sells_exactly_the_stock_during_leader_crash(server, run, kvo
                 assert outcome == "too many orders"
 
 
-def test_celery_sells_exactly_the_stock_during_leader_crash(run, kvorum_cluster, kv, tmp_path):
+@pytest.fixture
+def celery_config(tmp_path):
     (tmp_path / "celeryconfig.py").write_text(CELERY_CONFIG)
     for folder in ("queue", "results"):
         (tmp_path / folder).mkdir()
+
+
+@pytest.mark.usefixtures("celery_config")
+def test_celery_sells_exactly_the_stock_during_leader_crash(run, kvorum_cluster, kv):
     worker = "-m celery --config celeryconfig --app shop worker --pool prefork --concurrency 2"
     pipes = {"stdout": subprocess.PIPE, "text": True}
     with run([sys.executable, "-c", CELERY_CALLER], **pipes) as caller, ExitStack() as stack:
@@ -125,3 +173,40 @@ def test_celery_sells_exactly_the_stock_during_leader_crash(run, kvorum_cluster,
         with leader_crash(kvorum_cluster, kv):
             stack.enter_context(run([sys.executable, *worker.split()]))
         check_sales(kv, caller.stdout.read().splitlines())
+
+
+@pytest.mark.usefixtures("celery_config")
+def test_celery_soft_time_limit_ends_transaction_with_stale_reads(run, kv, tmp_path):
+    (tmp_path / "hanging.py").write_text(HANGING_TASK)
+    worker = "-m celery --app hanging worker --pool prefork --concurrency 2"
+    pipes = {"stdout": subprocess.PIPE, "text": True}
+    with kv.lock("checkout"), run([sys.executable, "hanging.py"], **pipes) as caller:
+        assert caller.stdout.readline() == "queued\n"
+        with run([sys.executable, *worker.split()]):
+            assert caller.stdout.read().split() == ["SoftTimeLimitExceeded"] * 2
+    assert all(item.text == "1" for item in kv.scan(prefix="attempts/"))
+    assert kv.count(prefix="orders/") == 0
+
+
+@pytest.mark.parametrize("form", LOCK_FORMS)
+def test_fastapi_lock_dependency_counts_every_deposit_without_warning(form, run, kv, tmp_path):
+    """FastAPI enters a dependency, runs the route and exits in different threads of one pool."""
+
+    def deposit(_):
+        with closing(HTTPConnection(*listener.getsockname(), timeout=60)) as connection:
+            connection.request("POST", f"/{form}")
+            return connection.getresponse().status
+
+    (tmp_path / "bank.py").write_text(BANK)
+    log = tmp_path / "log"
+    kv.put(form, "0")
+    with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as errors:
+        server = f"-m uvicorn bank:app --log-level error --fd {listener.fileno()}"
+        with (
+            ThreadPoolExecutor(8) as pool,
+            run([sys.executable, *server.split()], pass_fds=[listener.fileno()], stderr=errors),
+        ):
+            statuses = Counter(pool.map(deposit, range(DEPOSITS)))
+    assert log.read_text() == ""
+    assert statuses == {200: DEPOSITS}
+    assert int(kv.get(form).value) == DEPOSITS
