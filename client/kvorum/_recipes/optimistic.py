@@ -22,7 +22,7 @@ from kvorum._io.tracing import traced
 from kvorum._kv.key_value import exchange, is_unchanged
 from kvorum._operations import as_bytes, as_key
 from kvorum._recipes.client import RecipeClient, Turn
-from kvorum._types import Bytes, Duration, Item
+from kvorum._types import Bytes, Duration, Item, MaybeNone
 from kvorum_proto.command_pb2 import Put
 
 ATTEMPTS_MAX = 100
@@ -67,7 +67,9 @@ class Optimistic:
         """The number of attempts that failed because another client had written the key."""
         return self._conflicts
 
-    async def update(self, function: Change, *, timeout: Duration | None = None) -> Item | None:
+    async def update(
+        self, function: Change, *, timeout: Duration | None = None
+    ) -> Item | MaybeNone:
         """Replace the key's value with `function(value)`, and retry if another client writes the
         key concurrently. This works like `AsyncClient.update`.
 
