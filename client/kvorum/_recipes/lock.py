@@ -88,6 +88,10 @@ class Lock:
         """The guard of the most recent hold."""
         self._acquisitions = 0
         """The number of acquisitions so far, without re-entries."""
+        self._changes_context = False
+        """Whether a generator has released the lock in another context than it acquired it in. A
+        FastAPI dependency does that, and its route shares neither a thread nor a context with it.
+        """
         self._admission: Admission | None = None
 
     def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
@@ -153,11 +157,8 @@ class Lock:
         holds = self._unreleased()
         hold = inherited_hold(holds, caller)
         if hold is None and holds:
-            # A late write must not borrow the hold of the next thread or task. The caller gets a
-            # hold only if the object has had no other, or if its thread acquired the only one.
             hold = holds[0]
-            is_of_thread = len(holds) == 1 and hold.owner.shares_thread_or_task(caller)
-            if self._acquisitions > 1 and not is_of_thread:
+            if not self._may_borrow(holds, caller):
                 raise LockLost(
                     f"{self._name} is held by another thread or task, so nothing was written; to "
                     "write for that holder, let it pass lock.fence instead of the lock"
@@ -405,6 +406,8 @@ class Lock:
             )
 
     async def _release(self, hold: Hold) -> None:
+        if hold.owner.generator is not None and not hold.owner.is_in_context:
+            self._changes_context = True
         self._forget(hold)
         others = self._client.holds.get(self._queue.prefix, [])
         if not any(other.contender is hold.contender for other in others):
@@ -478,6 +481,18 @@ class Lock:
 
     def _presumed(self) -> Hold | None:
         return presumed_hold(self._unreleased(), Owner.of_caller())
+
+    def _may_borrow(self, holds: list[Hold], caller: Owner) -> bool:
+        """Return whether `caller`, which inherited none of `holds`, may write with the first."""
+        if self._acquisitions == 1:
+            return True
+        if len(holds) > 1:
+            return False
+        # A write inside any block belongs to the only hold. But a write that has outlived its block
+        # must not borrow the next hold, so the caller needs some connection to the owner.
+        owner = holds[0].owner
+        is_dependency = self._changes_context and owner.generator is not None
+        return is_dependency or owner.shares_thread_or_task(caller)
 
     def _taken(self) -> Contender:
         hold = self._presumed()

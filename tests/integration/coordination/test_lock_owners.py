@@ -72,6 +72,23 @@ def test_block_that_released_early_does_not_free_the_next_holder(blocking):
     assert lock.locked()
 
 
+def test_route_writes_with_the_shared_lock_of_its_dependency(blocking):
+    lock = blocking.lock("dependency")
+    write = functools.partial(blocking.increment, "requests", holding=lock)
+
+    @contextmanager
+    def dependency():
+        with lock:
+            yield
+
+    for _ in range(3):
+        request = dependency()
+        in_other_thread(request.__enter__)
+        in_other_thread(write)
+        request.__exit__(None, None, None)
+    assert blocking.get("requests").value == b"3"
+
+
 def test_exit_stack_releases_a_pushed_lock(blocking):
     lock = blocking.lock("pushed")
     with ExitStack() as stack:
