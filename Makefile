@@ -40,6 +40,15 @@ ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) 
 FLOOD_TESTS   := tests/integration/capacity/test_grpc_bounds.py
 CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract
 PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak tests/unit docs/examples
+# `make test` collects only these paths, which cover each main mechanism. `make test-medium` collects
+# all others, so a new file needs no entry here. Both omit the tests marked slow.
+QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
+  $(addprefix tests/unit/server/,consensus discovery kv placement \
+    multigroup/test_replica_manager.py storage/test_snapshot_install.py storage/test_wal.py) \
+  $(addprefix tests/integration/,cli/test_cli.py client/test_client.py \
+    cluster/test_discovery.py cluster/test_faults.py cluster/test_smoke.py \
+    coordination/test_counters.py coordination/test_elections.py coordination/test_locks.py \
+    coordination/test_queues.py recovery/test_backup.py recovery/test_repair.py security/test_tls.py)
 
 WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 ARGS      ?=
@@ -178,8 +187,12 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 	@$(if $(core_is_current),PYTHONPATH="$(CURDIR)/$(COMPILED)") $(BIN)/kvorum up $(if $(CONSENSUS),--consensus $(CONSENSUS)) $(ARGS)
 
 .PHONY: test
-test: $(INSTALLED) ## Run the quick tests, about five minutes on two cores (ARGS="-k name" ...)
-	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(ARGS)
+test: $(INSTALLED) ## Run the quick tests of each main mechanism (ARGS="-k name", or other paths)
+	@$(PYTEST) --numprocesses auto -m "not slow" --override-ini testpaths="$(QUICK_TESTS)" $(ARGS)
+
+.PHONY: test-medium
+test-medium: $(INSTALLED) ## Run the tests that 'make test' omits, except the slow ones
+	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(addprefix --ignore=,$(QUICK_TESTS)) $(ARGS)
 
 .PHONY: test-all
 test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)

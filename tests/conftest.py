@@ -112,7 +112,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark the tests that `make test` leaves to `make test-all`, unless they are `essential`.
+    """Mark the tests of the slow tier, unless they are `essential`.
 
     Also select a share of the mutants, and move the longest files to the front.
     """

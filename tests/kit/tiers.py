@@ -1,4 +1,4 @@
-"""Split the cases of a parametrized test between the quick tier and the slow tier."""
+"""Move some cases of a parametrized test to the slow tier."""
 
 from collections.abc import Iterable
 

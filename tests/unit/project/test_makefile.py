@@ -1,6 +1,7 @@
 """Tests of the commands that the Makefile chooses, by dry runs in a project of empty files."""
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -75,3 +76,10 @@ def test_up_with_compilation_off_ignores_a_current_core(project: Path) -> None:
 def test_requested_build_installs_the_compiler_first(project: Path, arguments: str) -> None:
     commands = dry_run(project, *arguments.split())
     assert commands.index("hatchling mypy") < commands.index("hatchling build")
+
+
+def test_medium_tier_omits_exactly_the_quick_paths_and_they_exist(project: Path) -> None:
+    quick = re.findall(r'testpaths="(.*?)"', dry_run(project, "test"))[0].split()
+    assert re.findall(r"--ignore=(\S+)", dry_run(project, "test-medium")) == quick
+    # pytest silently ignores a missing entry of testpaths.
+    assert [path for path in quick if not (MAKEFILE.parent / path).exists()] == []
