@@ -8,6 +8,9 @@ theme:
   name: readthedocs
   highlightjs: false
 
+extra_css:
+  - site.css
+
 validation:
   omitted_files: warn
   absolute_links: warn
@@ -26,6 +29,7 @@ plugins:
 nav:
   - Home: index.md
   - Guide:
+      - guide/tutorial.md
       - guide/data-model.md
       - guide/client.md
       - guide/values.md
