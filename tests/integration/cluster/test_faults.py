@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import itertools
+import re
 import signal
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -189,7 +190,9 @@ async def test_follower_behind_the_compacted_log_gets_retained_entries_or_a_snap
             await eventually(cut, "the leader has compacted its log")
             behind.start()
             await cluster.caught_up()
-            assert ("snapshot installed" in behind.log) == (retention == "0")
+            # The catalog may need a snapshot in either case, if its leader has changed.
+            installed = re.search(r"snapshot installed +group=1 ", behind.log)
+            assert bool(installed) == (retention == "0")
         async with AsyncClient(behind.address) as direct_client:
             stale = [item async for item in direct_client.scan(prefix="missed/", max_staleness=60)]
             assert len(stale) == 100
