@@ -216,7 +216,7 @@ class Program:
         error = self.finished(caller.done).exception()
         if own is None and is_lost and caller.idiom in BLOCK_IDIOMS:
             expected = LeaseLost if self.kind == "job" else LockLost
-            require(type(error) is expected, "a block is not told of its loss")
+            require(type(error) is expected, "a block does not report its loss")
         else:
             require(error is own, f"a block ends with {type(error).__name__}")
         if error is None:

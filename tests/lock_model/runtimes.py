@@ -34,7 +34,7 @@ def _run_without_loop(step, *arguments):
 
 
 class Body:
-    """The code under a lock. It runs the steps that it receives until it is told to end."""
+    """The code under a lock. It runs the steps that it receives until `end` is called."""
 
     def __init__(self, inbox, send):
         self.entered = Future()

@@ -2,7 +2,7 @@
 
 A thread or task alone does not identify it, for two reasons:
 
-- A pool's thread goes on to serve other requests. Frameworks give each request its own
+- A pool's thread serves one request after another. Frameworks give each request its own
   `contextvars` context, so an acquisition is also recorded in the context.
 - A generator can be resumed in any thread, task and context, as a FastAPI dependency is. The
   generator's frame is then the only link between an acquisition and its release.
