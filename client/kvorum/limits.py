@@ -4,7 +4,6 @@
 
 import hashlib
 import math
-import re
 import struct
 import time
 from collections.abc import Callable, Iterator
@@ -14,9 +13,12 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from kvorum._blocking_client import Client
+from kvorum._client import AsyncClient
 from kvorum._core.endpoints import parse_endpoints
+from kvorum._core.log import SILENT
 from kvorum._core.namespace import Namespace
 from kvorum._errors import Conflict, InvalidRequest, KvorumError, OutOfBounds
+from kvorum._io.environment import Environment
 from kvorum._kv.circuit_breaker import OUTAGES, CircuitBreaker
 from kvorum._types import Item
 
@@ -33,6 +35,10 @@ _PROBE_PREFIX = _PREFIX + b"probe-"
 _NAME_BYTES_MAX = 200
 _HIT = struct.Struct(">dQ")
 """The time and the cost of a hit in a moving window."""
+_DETAILS_HIDDEN = (
+    "the details are hidden, because the kvorum:// URI has a / before an @, so they may contain "
+    "part of a password; percent-encode / in the password as %2F, and @ in the namespace as %40"
+)
 
 
 class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
@@ -57,8 +63,9 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     ) -> None:
         super().__init__(uri, wrap_exceptions)
         options = _client_options(uri, options)
+        self._is_ambiguous = _is_ambiguous(uri)
         try:
-            self.client = Client(**options)
+            self.client = _SilentClient(options) if self._is_ambiguous else Client(**options)
         except InvalidRequest as error:
             raise ConfigurationError(str(error)) from None
         self.client._thread.warns_if_dropped = False  # `limits` never closes a storage
@@ -72,9 +79,20 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
             breaker = self._breaker = CircuitBreaker(client._original, _PROBE_PREFIX)
         breaker.check(stored)
         try:
-            yield client
+            with self._hiding_password():
+                yield client
         except OUTAGES as error:
             client._thread.run(partial(self._breaker.trip, str(error)))
+            raise
+
+    @contextmanager
+    def _hiding_password(self) -> Iterator[None]:
+        try:
+            yield
+        except KvorumError as error:
+            if self._is_ambiguous:  # errors quote endpoints and keys
+                error.args = (_DETAILS_HIDDEN,)
+                error.__cause__ = error.__context__ = None
             raise
 
     @property
@@ -93,7 +111,8 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
 
     def reset(self) -> int:
         """Delete all limits, and return the number of deleted keys."""
-        return self.client.delete_range(prefix=_PREFIX).deleted
+        with self._hiding_password():
+            return self.client.delete_range(prefix=_PREFIX).deleted
 
     def clear(self, key: str) -> None:
         """Delete a fixed or moving window."""
@@ -187,6 +206,17 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
             self._delete(stored)
 
 
+class _SilentAsyncClient(AsyncClient):
+    _environment = Environment(log=SILENT)
+
+
+class _SilentClient(Client):
+    """A client that keeps its endpoints out of logs and traces."""
+
+    def __init__(self, options: dict[str, Any]) -> None:
+        self._wrap(_SilentAsyncClient(**{"tracing": False} | options))
+
+
 def _client_options(uri: str, options: dict[str, Any]) -> dict[str, Any]:
     """Return the arguments of `Client` in `uri`, overridden by `options`.
 
@@ -207,19 +237,28 @@ def _client_options(uri: str, options: dict[str, Any]) -> dict[str, Any]:
         }
         if parts.query or parts.fragment:
             problem = "cannot contain ? or #; use storage options"
-        elif ":" in parts.netloc and re.search(r"@($|/|[^/]*:)", parts.path):
-            # In "ada:12/34@host:7400", the endpoint would be "ada:12", which later errors quote.
-            problem = "has a / before the @"
         elif not _is_valid(parse_endpoints, given.get("endpoints")):
             problem = "has an invalid host or port"
         elif not _is_valid(Namespace, given.get("namespace")):
             problem = "has an invalid namespace"
+        elif "namespace" in given and _is_ambiguous(uri):
+            # The warning about stray characters would quote a namespace that is a string.
+            return given | {"namespace": given["namespace"].encode()} | options
         else:
             return given | options
     raise ConfigurationError(
         f"a kvorum:// URI {problem}. Write kvorum://[user:password@][host:port,...][/namespace], "
         "and percent-encode special characters, such as / as %2F and @ as %40"
     )
+
+
+def _is_ambiguous(uri: str) -> bool:
+    """Return whether the endpoints and the namespace of `uri` may be parts of a password.
+
+    ``ada:12/34@db:7400`` has the same form as ``db:7400/shop@eu:test``, which is valid.
+    """
+    parts = urlsplit(uri)
+    return ":" in parts.netloc and "@" in parts.path
 
 
 def _is_valid(parse: Callable[[str], object], text: str | None) -> bool:

@@ -120,7 +120,7 @@ def test_invalid_uri_is_rejected(text):
 
 @pytest.mark.parametrize("host", ["@127.0.0.1:1", "@127.0.0.1:1/shop", "@", "@127.0.0.1:x"])
 @pytest.mark.parametrize(
-    "password", ["XX/XX", "XX?XX", "XX#XX", "[XX]", "XX\u2100XX", "77/XX", "77/{XX", "X@XX/XX"]
+    "password", ["XX/XX", "XX?XX", "XX#XX", "[XX]", "XX\u2100XX", "77/{XX", "X@XX/XX"]
 )
 def test_uri_error_contains_no_part_of_password(password, host):
     with pytest.raises(ConfigurationError, match="percent-encode") as raised:
@@ -129,9 +129,10 @@ def test_uri_error_contains_no_part_of_password(password, host):
     assert raised.value.__context__ is None
 
 
-def test_uri_accepts_encoded_password_and_namespace_with_at_sign():
-    with KvorumStorage("kvorum://ada:X%2FX@127.0.0.1:1/ada@example.org").client as client:
-        assert client._original._caller.name_prefix == b"ada@example.org/"
+@pytest.mark.parametrize("namespace", ["ada@example.org", "shop@eu:test", "shop@", "shop@/web"])
+def test_uri_accepts_encoded_password_and_namespace_with_at_sign(namespace):
+    with KvorumStorage(f"kvorum://ada:X%2FX@127.0.0.1:1/{namespace}").client as client:
+        assert client._original._caller.name_prefix == f"{namespace}/".encode()
 
 
 # --- Outages ---
@@ -165,6 +166,18 @@ def unreachable():
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         yield f"kvorum://127.0.0.1:{unused.getsockname()[1]}"
+
+
+@pytest.mark.parametrize("rest", ["XX@db:7400", "XX@db:7400/shop ", "XX@db", "XX@"])
+def test_password_that_parses_as_port_is_hidden_in_errors(unreachable, rest, caplog):
+    caplog.set_level("DEBUG", "kvorum")
+    storage = KvorumStorage(f"{unreachable}/{rest}", timeout=0.1)
+    with storage.client:
+        for call in (storage.reset, lambda: storage.get("a"), lambda: storage.incr("a", 1)):
+            with pytest.raises(Unavailable, match="percent-encode") as raised:
+                call()
+            shown = repr(raised.value) + caplog.text
+            assert not any(part in shown for part in ("XX", unreachable.rpartition(":")[2]))
 
 
 def wait_until(condition):
@@ -226,8 +239,10 @@ def test_outage_of_some_partitions_spares_the_others():
                 storage.get(by_survival[False])
 
 
-def test_child_forked_during_outage_has_its_own_probes(unreachable):
-    output = subprocess.check_output([sys.executable, "-c", FORKING_SERVER, unreachable], text=True)
+@pytest.mark.parametrize("path", ["", "/shop@eu"])
+def test_child_forked_during_outage_has_its_own_probes(unreachable, path):
+    uri = unreachable + path
+    output = subprocess.check_output([sys.executable, "-c", FORKING_SERVER, uri], text=True)
     assert output.split() == ["tried", "rejected"] * 2
 
 
