@@ -38,7 +38,9 @@ def is_interrupt(error: BaseException) -> bool:
 
 def _has_signal_handler(frames: list[FrameType]) -> bool:
     handlers = map(signal.getsignal, signal.valid_signals())
-    installed = [getattr(handler, "__code__", None) for handler in handlers if callable(handler)]
+    codes = [getattr(handler, "__code__", None) for handler in handlers if callable(handler)]
+    # A decorator's `wrapper(*args)` shares its code with functions that are not handlers.
+    installed = [code for code in codes if code and not code.co_flags & inspect.CO_VARARGS]
     # The arguments also identify a handler that is wrapped, or is no longer installed.
     return any(frame.f_code in installed or _has_signal_arguments(frame) for frame in frames)
 

@@ -40,3 +40,15 @@ def test_exception_caught_inside_handler_is_not_interrupt(call_as_handler):
 
     call_as_handler(handler)
     assert results == [False]
+
+
+def test_function_with_same_decorator_as_handler_is_not_interrupt(call_as_handler):
+    def logged(function):
+        return lambda *arguments: function(*arguments)
+
+    with pytest.raises(LookupError) as from_handler:
+        call_as_handler(logged(fail))
+    with pytest.raises(LookupError) as from_function:
+        logged(fail)()
+    assert is_interrupt(from_handler.value)
+    assert not is_interrupt(from_function.value)
