@@ -7,6 +7,7 @@ pytest loads this module in every project that has kvorum installed. It is there
 
 from __future__ import annotations
 
+import atexit
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -36,16 +37,26 @@ class _Redirect:
     def __init__(self, stack: ExitStack) -> None:
         from kvorum.testing import Cluster, ClusterError
         from kvorum.testing._clients import probe_client
-        from kvorum.testing._redirect import redirect_clients
+        from kvorum.testing._redirect import redirect_clients, redirect_new_clients
 
+        # Exit handlers run in reverse order, so the node outlives those of the application.
+        until_exit = ExitStack()
+        atexit.register(until_exit.close)
         try:
-            self.node = stack.enter_context(Cluster(nodes=1))
+            self.node = until_exit.enter_context(Cluster(nodes=1))
         except ClusterError as error:
             raise pytest.UsageError(f"kvorum_redirect: {error}") from None
         endpoints = self.node.endpoints
         self._client = stack.enter_context(probe_client(endpoints, CLIENT_TIMEOUT_SECONDS))
         stack.enter_context(_variables_for(self.node, keep_namespace=False))
         stack.enter_context(redirect_clients(endpoints))
+
+        def redirect_exit_handlers() -> None:
+            until_exit.enter_context(_variables_for(self.node, keep_namespace=True))
+            redirect_new_clients(endpoints)
+
+        # The redirect ends with the session, because the caller of `pytest.main` may continue.
+        stack.callback(atexit.register, redirect_exit_handlers)
 
     @pytest.fixture(autouse=True)
     def _kvorum_rollback(self) -> Iterator[None]:

@@ -15,13 +15,18 @@ from kvorum._io.user_warning import warn_application
 from kvorum.testing._clients import close_on_own_loop
 
 
+def redirect_new_clients(endpoints: str) -> None:
+    """Connect the clients that are created from now on to `endpoints`."""
+    default_clients.redirects.append(parse_endpoints(endpoints))
+
+
 @contextmanager
 def redirect_clients(endpoints: str) -> Iterator[None]:
     """Connect existing and new clients to `endpoints` during the block. Blocks can be nested.
 
     The earlier connections stay open, so that their watches and views outlive the block.
     """
-    default_clients.redirects.append(parse_endpoints(endpoints))
+    redirect_new_clients(endpoints)
     earlier = {
         caller: _swap_connections(caller, new_caller())
         for caller, new_caller in list(default_clients.callers.items())

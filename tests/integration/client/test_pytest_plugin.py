@@ -205,6 +205,29 @@ def test_redirect_covers_module_level_objects(tmp_path, real, monkeypatch, conne
     assert real.current_revision() == revision
 
 
+EXIT_HANDLER = """
+import atexit, pathlib, kvorum
+
+kv = kvorum.Client(timeout=30)
+kv.put("cart/seed", "tea")
+
+@atexit.register
+def empty_carts():
+    with kvorum.Client(tls=False, timeout=30) as new:
+        new.delete_range(prefix="cart/")
+    pathlib.Path("left").write_text(str(kv.count()))
+
+def test_nothing():
+    pass
+"""
+
+
+def test_redirect_covers_exit_handlers(tmp_path, real):
+    check_all_pass(tmp_path, EXIT_HANDLER, *REDIRECT)
+    assert real.get("cart/real")
+    assert (tmp_path / "left").read_text() == "0"
+
+
 NOT_REDIRECTED = """
 import asyncio, os, kvorum, pytest
 
