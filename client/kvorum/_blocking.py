@@ -415,7 +415,7 @@ class _Exit:
 
 
 class BlockingContext(Blocking[C_co]):
-    """The blocking wrapper for an async context manager whose `__aenter__` returns `self`."""
+    """The blocking wrapper for an async context manager."""
 
     def _state(self) -> Self:
         return self._holder()  # a hold of the parent counts as lost, and keeps its token
@@ -430,10 +430,17 @@ class BlockingContext(Blocking[C_co]):
         def leave() -> Coroutine[Any, Any, bool | None]:
             return local._original.__aexit__(*_interrupted())
 
-        enter = local._bind(type(local._original).__aenter__, (), {}, acquires=True)
-        local._thread.run(enter, leave)
+        async def enter(original: AbstractAsyncContextManager[Any]) -> Self:
+            entered = await original.__aenter__()
+            if not self._has_owner or entered is original:
+                return self
+            twin = type(self)(entered, local._thread)  # a lock's copy for this block
+            twin._remake = self._remake
+            return twin
+
+        result = local._thread.run(local._bind(enter, (), {}, acquires=True), leave)
         block.has_entered = True  # no calls after this point: a signal could interrupt them
-        return self
+        return result
 
     if TYPE_CHECKING:
 

@@ -64,6 +64,13 @@ class BlockingIdioms:
         finally:
             lock.release()
 
+    def all_of(self, lock, body):
+        all(each.acquire() for each in [lock])
+        try:
+            body(lock)
+        finally:
+            lock.release()
+
     def release_if_owned(self, lock, body):
         try:
             lock.acquire(timeout=600)
@@ -74,8 +81,8 @@ class BlockingIdioms:
 
     def block_dependency(self, lock, body):
         def dependency():
-            with lock:
-                yield lock.fence
+            with lock as entered:
+                yield entered
 
         self._serve(dependency, body)
 
@@ -98,10 +105,10 @@ class BlockingIdioms:
 
     def _serve(self, dependency, body):
         manager = contextmanager(dependency)()
-        fence = self.pool.run(manager.__enter__)
+        holding = self.pool.run(manager.__enter__)
         with ExitStack() as stack:
             stack.push(functools.partial(self.pool.run, manager.__exit__))
-            body(fence)
+            body(holding)
 
 
 class AsyncIdioms:
@@ -123,6 +130,16 @@ class AsyncIdioms:
         finally:
             await lock.release()
 
+    async def all_of(self, lock, body):
+        async def tokens():
+            yield await lock.acquire()
+
+        assert [token async for token in tokens()]
+        try:
+            await body(lock)
+        finally:
+            await lock.release()
+
     async def release_if_owned(self, lock, body):
         try:
             await lock.acquire(timeout=600)
@@ -133,8 +150,8 @@ class AsyncIdioms:
 
     async def block_dependency(self, lock, body):
         async def dependency():
-            async with lock:
-                yield lock.fence
+            async with lock as entered:
+                yield entered
 
         await self._serve(dependency, body)
 
@@ -158,13 +175,13 @@ class AsyncIdioms:
     async def _serve(self, dependency, body):
         """Enter and exit `dependency` in separate tasks, as pytest-asyncio does with fixtures."""
         manager = asynccontextmanager(dependency)()
-        fence = await asyncio.create_task(manager.__aenter__())
+        holding = await asyncio.create_task(manager.__aenter__())
         async with AsyncExitStack() as stack:
             stack.push_async_exit(lambda *error: asyncio.create_task(manager.__aexit__(*error)))
-            await body(fence)
+            await body(holding)
 
 
 JOB_IDIOMS = ("block", "stack", "block_dependency", "stack_dependency")
 BLOCK_IDIOMS = (*JOB_IDIOMS, "decorator")
 """The idioms that raise on exit if the lock was lost."""
-IDIOMS = (*BLOCK_IDIOMS, "explicit", "release_if_owned", "explicit_dependency")
+IDIOMS = (*BLOCK_IDIOMS, "explicit", "all_of", "release_if_owned", "explicit_dependency")

@@ -329,7 +329,8 @@ class Program:
         point = self.random.randrange(1, 250)
         done = self.runtime.interrupt(idiom, self.choose_lock(self.choose_mode()), point)
         require(self.finished(done).result(), "an interrupt is swallowed")
-        self.call(lambda: self.kv.count())  # the node has received the interrupted request
+        # The node may not have applied the grant yet, and its revocation follows it.
+        self.until(lambda: not self.requests.connections.background_calls, "a call hangs")
 
     def crowd(self):
         """Let many callers deposit without waiting for each other's steps."""

@@ -18,6 +18,7 @@ from typing import TypeVar
 from weakref import ref
 
 from kvorum._io.loop_thread import calling_thread, is_for_thread
+from kvorum._io.user_warning import is_in_sdk
 
 T = TypeVar("T")
 
@@ -29,17 +30,31 @@ _blocking_caller: ContextVar["Owner | None"] = ContextVar("kvorum caller", defau
 class Owner:
     """The thread, task and generator from which the application made one call.
 
-    It keeps none of them alive, because connections and timers inherit the context of a call.
+    `task` is None for the blocking client, whose owner is a thread even if that runs tasks.
     """
 
-    __slots__ = ("__weakref__", "_task", "_thread", "generator", "is_retired")
+    __slots__ = (
+        "__weakref__",
+        "_task",
+        "_thread",
+        "blocks_loop",
+        "generator",
+        "is_retired",
+        "uses_stack",
+    )
 
     def __init__(self, task: asyncio.Task[object] | None = None) -> None:
         self._thread = ref(calling_thread())
         self._task = None if task is None else ref(task)
-        self.generator = _enclosing_generator()
+        frame = _application_frame()
+        self.generator = _enclosing_generator(frame)
+        self.uses_stack = frame.f_globals.get("__name__") == "contextlib"
+        """Whether an `ExitStack` made the call. Any thread may close a stack."""
+        self.blocks_loop = (
+            task is None and bool(asyncio._get_running_loop()) and not is_for_thread()
+        )
+        """Whether the application called the blocking client from an event loop."""
         self.is_retired = False
-        """Whether the acquisition has failed or was released, so contexts can forget it."""
 
     @staticmethod
     def of_caller() -> "Owner":
@@ -58,42 +73,49 @@ class Owner:
 
     def record(self) -> None:
         """Record an acquisition of this owner in the current context."""
-        owners = [reference() for reference in _recorded.get()]
-        active = [ref(owner) for owner in owners if owner and not owner.is_retired]
-        _recorded.set((*active, ref(self)))
+        others = [ref(owner) for owner in recorded_owners() if owner is not self]
+        _recorded.set((*others, ref(self)))
 
-    @property
-    def is_in_context(self) -> bool:
-        """Whether the current context is this owner's, or a later copy such as a child task's."""
-        return ref(self) in _recorded.get()
-
-    @property
-    def is_gone(self) -> bool:
-        """Whether the task or thread has been garbage collected."""
-        return (self._task or self._thread)() is None
+    def retire(self) -> None:
+        """Let contexts forget this owner, because its acquisition has failed or was released."""
+        self.is_retired = True
+        self.generator = None  # a frame keeps the application's variables alive
 
     def shares_generator(self, caller: "Owner") -> bool:
-        return self.generator is not None and self.generator == caller.generator
+        return self.generator is not None and self.generator is caller.generator
 
     def shares_thread_or_task(self, caller: "Owner") -> bool:
-        # With the blocking client the owner is a thread, even if that thread runs tasks.
         if self._task is None:
             return self._thread is caller._thread
         return self._task is caller._task
 
 
-def _enclosing_generator() -> tuple[int, int] | None:
-    """Return an identifier of the innermost generator that runs in this thread or task."""
-    frame: FrameType | None = sys._getframe(1)
-    is_in_task = False
+def recorded_owners() -> list[Owner]:
+    """Return the owners in the current context, oldest first."""
+    owners = [reference() for reference in _recorded.get()]
+    return [owner for owner in owners if owner is not None and not owner.is_retired]
+
+
+def _application_frame() -> FrameType:
+    """Return the frame that called the SDK, or else the outermost frame of the task."""
+    frame = sys._getframe(1)
+    while is_in_sdk(frame) and (parent := _parent(frame)) is not None:
+        frame = parent
+    return frame
+
+
+def _enclosing_generator(frame: FrameType | None) -> FrameType | None:
     while frame is not None:
-        flags = frame.f_code.co_flags
-        if flags & (CO_GENERATOR | CO_ASYNC_GENERATOR):
-            # The frame of an unrelated generator may get the address of a finished one.
-            return id(frame), id(frame.f_code)
-        if flags & CO_COROUTINE:
-            is_in_task = True
-        elif is_in_task:
-            return None  # all tasks share the frames from the event loop upwards
-        frame = frame.f_back
+        code = frame.f_code
+        if code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR) and code.co_name != "<genexpr>":
+            return frame
+        frame = _parent(frame)
     return None
+
+
+def _parent(frame: FrameType) -> FrameType | None:
+    """Return the calling frame, but not that of an event loop, which all its tasks share."""
+    parent = frame.f_back
+    if parent is not None and frame.f_code.co_flags & CO_COROUTINE:
+        return parent if parent.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) else None
+    return parent

@@ -24,9 +24,9 @@ def prepare_warning(message: str) -> Callable[[], None]:
     # blocking client runs in another thread.
     frame = waiting_frame() or sys._getframe()
     # A waiting thread can be inside a function of the standard library that the SDK has called.
-    while frame.f_back is not None and not _is_in_sdk(frame):
+    while frame.f_back is not None and not is_in_sdk(frame):
         frame = frame.f_back
-    while frame.f_back is not None and _is_in_sdk(frame):
+    while frame.f_back is not None and is_in_sdk(frame):
         frame = frame.f_back
     return partial(
         warnings.warn_explicit,
@@ -64,5 +64,5 @@ def start_of(
     return first
 
 
-def _is_in_sdk(frame: FrameType) -> bool:
+def is_in_sdk(frame: FrameType) -> bool:
     return str(frame.f_globals.get("__name__")).startswith("kvorum.")

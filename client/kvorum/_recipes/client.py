@@ -7,7 +7,7 @@ from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_keeper import LeaseKeeper
 from kvorum._operations import RecipeKey
-from kvorum._recipes.hold import Hold
+from kvorum._recipes.hold import Holds
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes, Item
 
@@ -42,8 +42,7 @@ class RecipeClient(KeyValue):
         asyncio lock and the key's last known value. It is removed when the last update of the key
         ends.
         """
-        self.holds: dict[bytes, list[Hold]] = {}
-        """The unreleased holds of all `Lock` objects, by the lock's key prefix."""
+        self.holds = Holds()
         self.waiting: set[tuple[bytes, object]] = set()
         """The lock acquisitions that are in progress, as pairs of the lock's key prefix and the
         acquiring thread or task.

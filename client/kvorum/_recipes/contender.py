@@ -39,7 +39,17 @@ TOKEN_DIGITS = 16
 class Contender:
     """A client's entry in a wait queue: a key with its own lease, and a fencing token."""
 
-    __slots__ = ("_leases", "_listeners", "_loss", "ended", "kept_lease", "key", "seen", "token")
+    __slots__ = (
+        "_leases",
+        "_listeners",
+        "_loss",
+        "depth",
+        "ended",
+        "kept_lease",
+        "key",
+        "seen",
+        "token",
+    )
 
     def __init__(
         self,
@@ -55,6 +65,8 @@ class Contender:
         """The results of the range reads in the txn that added this client to the wait queue. A
         lock uses them to find the clients that joined the queue earlier.
         """
+        self.depth = 0
+        """The number of unreleased holds of a lock that use this entry."""
         self._loss: str | None = None
         self._listeners: list[Callable[[str], None]] = []
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()

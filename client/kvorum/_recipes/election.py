@@ -66,7 +66,7 @@ class Leadership(Lock):
         )
         if not result.succeeded:
             contender.lose()
-            raise self._guard.failure(contender.loss())
+            raise self._state.guard.failure(contender.loss())
 
 
 @traced("election.", "_client.caller")

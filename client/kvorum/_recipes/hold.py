@@ -2,14 +2,21 @@
 
 A `Lock` object that threads or tasks share can have several holds: those of readers or permits,
 re-entries, and lost holds whose blocks are still running. Lists of holds are ordered oldest first.
+
+Only the event loop adds and removes holds, but the threads of a blocking client read them.
 """
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from types import FrameType
 
-from kvorum._io.owner import Owner
+from kvorum._io.owner import Owner, recorded_owners
 from kvorum._kv.guard import LossGuard
+from kvorum._recipes.admission import Admission
 from kvorum._recipes.contender import Contender
+
+DISOWNED_MAX = 64
 
 
 @dataclass(slots=True, eq=False)
@@ -18,45 +25,131 @@ class Hold:
 
     Attributes:
         is_block: Whether a `with` block or a decorated call releases the hold.
-        is_released: Whether it has been released. A block's hold stays with its `Lock` until the
-            block exits, so that the exit cannot release the hold of another block.
+        is_released: Whether it has been released. A block's hold stays registered until the block
+            exits, so that the exit cannot release the hold of another block.
         is_disowned: Whether `owned` has reported the loss, after which a release may never come.
+        successor: The hold that a child task has acquired after a release inside the block.
     """
 
+    lock: "LockState"
     contender: Contender
     owner: Owner
     guard: LossGuard
     is_block: bool = False
     is_released: bool = False
     is_disowned: bool = False
+    successor: "Hold | None" = None
 
 
-def own_hold(holds: Collection[Hold], caller: Owner) -> Hold | None:
-    """Return the innermost of `holds` that `caller` owns."""
-    own = [hold for hold in holds if hold.owner.shares_generator(caller)]
-    if not own:
-        own = [
-            hold
-            for hold in holds
-            if hold.owner.shares_thread_or_task(caller) and hold.owner.is_in_context
-        ]
-    # The newest hold may belong to a generator that the caller has started and suspended.
-    direct = [hold for hold in own if hold.owner.generator == caller.generator]
-    return (direct or own)[-1] if own else None
+@dataclass(slots=True, eq=False)
+class LockState:
+    """The mutable state of one `Lock` object.
+
+    Attributes:
+        guard: The guard that successive holds share, because a program may keep its `lost` event.
+        acquisitions: The number of acquisitions so far, without re-entries.
+        changes_context: Whether a generator has acquired the lock in one context and released it in
+            another, as a FastAPI dependency does.
+    """
+
+    prefix: bytes
+    guard: LossGuard
+    holds: dict[Hold, None] = field(default_factory=dict)
+    admission: Admission | None = None
+    acquisitions: int = 0
+    changes_context: bool = False
+
+    def is_holding(self) -> bool:
+        return any(not hold.is_released and hold.contender.is_held for hold in self.holds)
+
+    def is_guard_in_use(self) -> bool:
+        return any(
+            hold.guard is self.guard and not (hold.is_released or hold.is_disowned)
+            for hold in self.holds
+        )
+
+    def claimed(self) -> list[Hold]:
+        """Return the holds for which an unrelated thread or task may be acting.
+
+        Such a caller gets the oldest. It may work for a holder that has lost the lock, and must
+        neither get a successor's token nor free its lock.
+        """
+        unreleased = [hold for hold in list(self.holds) if not hold.is_released]
+        return [hold for hold in unreleased if not hold.is_disowned] or unreleased
+
+    def lends_to(self, caller: Owner) -> bool:
+        """Return whether the unrelated `caller` may write with the oldest hold."""
+        if self.acquisitions == 1:
+            return True
+        holds = self.claimed()
+        if len(holds) != 1:
+            return False
+        # A write inside any block belongs to the only hold. But a write that has outlived its block
+        # must not borrow the next hold, so the caller needs some connection to the owner.
+        owner = holds[0].owner
+        is_dependency = self.changes_context and owner.generator is not None
+        return is_dependency or owner.shares_thread_or_task(caller)
 
 
-def inherited_hold(holds: Sequence[Hold], caller: Owner) -> Hold | None:
+class Holds:
+    """The holds of all locks of one client. A lookup does not visit those of other callers."""
+
+    def __init__(self) -> None:
+        self.by_owner: dict[Owner, Hold] = {}
+        self._by_generator: dict[FrameType, list[Hold]] = {}
+        self._disowned: deque[Hold] = deque()
+
+    def add(self, hold: Hold) -> None:
+        hold.owner.record()
+        hold.lock.holds[hold] = None
+        self.by_owner[hold.owner] = hold
+        if hold.owner.generator is not None:
+            self._by_generator.setdefault(hold.owner.generator, []).append(hold)
+        while len(self._disowned) > DISOWNED_MAX:
+            self.remove(self._disowned.popleft())
+
+    def remove(self, hold: Hold) -> None:
+        """Unregister `hold`. Idempotent."""
+        hold.lock.holds.pop(hold, None)
+        self.by_owner.pop(hold.owner, None)
+        if (generator := hold.owner.generator) is not None:
+            self._by_generator[generator].remove(hold)
+            if not self._by_generator[generator]:
+                del self._by_generator[generator]
+        hold.owner.retire()
+
+    def disown(self, hold: Hold) -> None:
+        """Let the owner of a lost hold acquire the lock again without releasing it. Thread-safe.
+
+        The hold stays registered for a while, so that a late release does not free another one.
+        """
+        hold.is_disowned = True
+        self._disowned.append(hold)
+
+    def related(self, caller: Owner) -> list[Hold]:
+        """Return the holds that `caller` owns, or has inherited with a copy of their context."""
+        holds = [hold for owner in recorded_owners() if (hold := self.by_owner.get(owner))]
+        if caller.generator is None:
+            return holds
+        others = [hold for hold in holds if not hold.owner.shares_generator(caller)]
+        return others + self._by_generator.get(caller.generator, [])
+
+
+def own_hold(related: Sequence[Hold], caller: Owner) -> Hold | None:
+    """Return the innermost hold that `caller` owns. `related` must come from `Holds.related`."""
+    own = [
+        hold
+        for hold in reversed(related)
+        if hold.owner.shares_generator(caller) or hold.owner.shares_thread_or_task(caller)
+    ]
+
+    def rank(hold: Hold) -> tuple[bool, bool]:
+        # The newest hold may belong to a generator that the caller has started and suspended.
+        return not hold.is_disowned, hold.owner.generator is caller.generator
+
+    return max(own, key=rank, default=None)
+
+
+def inherited_hold(related: Sequence[Hold], caller: Owner) -> Hold | None:
     """Return the hold of `caller`, or else that of the thread or task whose context it copied."""
-    if own := own_hold(holds, caller):
-        return own
-    return next((hold for hold in reversed(holds) if hold.owner.is_in_context), None)
-
-
-def presumed_hold(holds: Sequence[Hold], caller: Owner) -> Hold | None:
-    """Return the hold for which `caller` presumably acts, even if it has not inherited one."""
-    if inherited := inherited_hold(holds, caller):
-        return inherited
-    # An unknown caller may work for a holder that has lost the lock. The oldest hold is the safe
-    # guess, because that caller must neither get a successor's token nor free its lock.
-    claimed = [hold for hold in holds if not hold.is_disowned]
-    return next(iter(claimed or holds), None)
+    return own_hold(related, caller) or next(reversed(related), None)

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from typing import TypeVar
 
 from kvorum._errors import DeadlineExceeded, LeaseLost, LeaseNotFound, Unavailable, UnknownOutcome
+from kvorum._io.owner import Owner
 from kvorum._recipes.election import Election, Leadership
 from kvorum._types import Bytes
 
@@ -88,7 +89,7 @@ async def _run_in_own_task(
     """
 
     async def lead() -> T:
-        leadership._adopt()
+        leadership._adopt(Owner.of_caller())
         return await function(leadership)
 
     task = asyncio.create_task(lead())

@@ -12,6 +12,7 @@ import asyncio
 import sys
 import warnings
 from collections.abc import Callable
+from copy import copy
 from types import TracebackType
 from typing import Self
 
@@ -25,7 +26,7 @@ from kvorum._blocking import (
 )
 from kvorum._errors import InvalidRequest, KvorumError, Locked, LockLost
 from kvorum._io.loop_thread import current_owner
-from kvorum._io.owner import Owner
+from kvorum._io.owner import Owner, recorded_owners
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.fence import Fence
@@ -34,7 +35,7 @@ from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.admission import Admission
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender
-from kvorum._recipes.hold import Hold, inherited_hold, own_hold, presumed_hold
+from kvorum._recipes.hold import Hold, LockState, inherited_hold, own_hold
 from kvorum._recipes.lock_decorator import F, decorate_async, decorate_blocking
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
@@ -75,7 +76,6 @@ class Lock:
         owner: Bytes | None = None,
         reentrant: bool = False,
     ) -> None:
-        self._holds: list[Hold] = []
         self._client = client
         self._queue = queue
         self._name = name
@@ -84,18 +84,16 @@ class Lock:
         self._label = None if owner is None else as_bytes(owner, "owner")
         self._reentrant = reentrant
         self._cancel_on_loss = cancel_on_loss
-        self._guard = self._new_guard()
-        """The guard of the most recent hold."""
-        self._acquisitions = 0
-        """The number of acquisitions so far, without re-entries."""
-        self._changes_context = False
-        """Whether a generator has released the lock in another context than it acquired it in. A
-        FastAPI dependency does that, and its route shares neither a thread nor a context with it.
-        """
-        self._admission: Admission | None = None
+        self._state = LockState(queue.prefix, self._new_guard())
+        self._pinned: Hold | None = None
+        """The hold that this object stands for, if it is a copy that `__aenter__` has returned."""
+        self._source: Lock | None = None
+        """The original of such a copy, which must not be reported as dropped meanwhile."""
 
     def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
-        if not is_exiting() and self._is_holding():
+        if is_exiting() or not hasattr(self, "_state"):  # the constructor may have failed
+            return
+        if self._source is None and self._state.is_holding():
             warnings.warn(
                 f"{self._name} was garbage collected while held, so it stays held until the client "
                 "is closed; keep the Lock object and release it, or use a 'with' block",
@@ -118,14 +116,18 @@ class Lock:
 
     @property
     def owned(self) -> bool:
-        """Whether the calling thread or task has acquired this object, and still holds it."""
-        hold = own_hold(self._unreleased(), Owner.of_caller())
+        """Whether the calling thread or task has acquired this object, and still holds it.
+
+        Once this has reported a loss, the caller need not release the lock to acquire it again.
+        """
+        caller = Owner.of_caller()
+        hold = own_hold(self._related(caller), caller)
         if hold is None:
             return False
         if hold.contender.is_held:
             return True
-        # `if lock.owned: lock.release()` never releases a lost hold.
-        hold.is_disowned = not hold.is_block
+        if not (hold.is_block or hold.is_disowned):
+            self._client.holds.disown(hold)
         return False
 
     @property
@@ -151,19 +153,18 @@ class Lock:
             InvalidRequest: The lock has not been acquired.
             LockLost: The caller no longer holds the lock.
         """
-        if not self._acquisitions:
+        if not self._state.acquisitions:
             raise self._not_held()
         caller = Owner.of_caller()
-        holds = self._unreleased()
-        hold = inherited_hold(holds, caller)
-        if hold is None and holds:
-            hold = holds[0]
-            if not self._may_borrow(holds, caller):
+        hold = self._pinned or inherited_hold(self._related(caller), caller)
+        if hold is None and (claimed := self._state.claimed()):
+            hold = claimed[0]
+            if not self._state.lends_to(caller):
                 raise LockLost(
                     f"{self._name} is held by another thread or task, so nothing was written; to "
                     "write for that holder, let it pass lock.fence instead of the lock"
                 )
-        if hold is None or not hold.contender.is_held:
+        if hold is None or hold.is_released or not hold.contender.is_held:
             reason = hold.contender.loss() if hold else None
             raise LockLost(
                 f"{self._name} is no longer held: {reason or 'it was released'}; nothing was "
@@ -176,7 +177,7 @@ class Lock:
     def lost(self) -> asyncio.Event:
         """An event that is set when the lock is lost, and cleared when it is acquired again."""
         hold = self._presumed()
-        return hold.guard.lost if hold else self._guard.lost
+        return hold.guard.lost if hold else self._state.guard.lost
 
     async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the client that currently holds this lock, which may be this client.
@@ -284,32 +285,30 @@ class Lock:
         """Return a new hold of the caller, or None if the lock is taken and not `blocking`."""
         self._client.caller.connections.check_process()
         caller = Owner.of_caller()
-        self._forget_disowned(caller)
         contender = None
         try:
             contender = self._reenter(caller)
             if contender is None:
                 contender = await (self._wait(caller, timeout) if blocking else self._join(None))
         finally:
-            caller.is_retired = contender is None
+            if contender is None:
+                caller.retire()
         if contender is None:
             return None
-        caller.record()
-        hold = Hold(contender, caller, self._guard_for(contender))
-        self._holds.append(hold)
-        self._client.holds.setdefault(self._queue.prefix, []).append(hold)
+        hold = Hold(self._state, contender, caller, self._guard_for(contender, caller))
+        contender.depth += 1
+        self._client.holds.add(hold)
+        pinned = self._pinned
+        if pinned is not None and (pinned.is_released or pinned.contender is not contender):
+            self._pinned = None  # the application now uses this copy as an ordinary lock
         return hold
-
-    def _forget_disowned(self, caller: Owner) -> None:
-        """Forget the lost holds that their owners evidently will not release."""
-        for hold in self._client.holds.get(self._queue.prefix, [])[:]:
-            if hold.is_disowned and (hold.owner.is_gone or own_hold([hold], caller)):
-                self._forget(hold)
 
     def _reenter(self, caller: Owner) -> Contender | None:
         """Return the contender of the caller's hold if that can be re-entered."""
-        outer = own_hold(self._client.holds.get(self._queue.prefix, []), caller)
-        if outer is None or not (self._reentrant or outer in self._holds):
+        outer = self._own_under(self._queue.prefix, caller)
+        if outer is None or outer.is_disowned:
+            return None
+        if not self._reentrant and outer.lock is not self._state:
             return None
         if not outer.contender.is_held:
             raise LockLost(
@@ -327,24 +326,36 @@ class Lock:
             )
         if timeout != 0:
             self._warn_of_deadlock(caller)
-        if self._admission is None or self._admission.loop is not asyncio.get_running_loop():
+        state = self._state
+        if state.admission is None or state.admission.loop is not asyncio.get_running_loop():
             self._client.caller.connections.check_loop()
-            self._admission = Admission()
+            state.admission = Admission()
         self._client.waiting.add(waiting)
         try:
             async with wait_timeout(timeout, Locked, f"{self._name} was held by others") as begin:
-                return await self._admission.run(self._join, begin, self._is_holding)
+                return await state.admission.run(self._join, begin, state.is_holding)
         finally:
             self._client.waiting.discard(waiting)
 
     def _warn_of_deadlock(self, caller: Owner) -> None:
         for prefix in self._queue.excluded_by:
-            hold = own_hold(self._client.holds.get(prefix, []), caller)
+            hold = self._own_under(prefix, caller)
             if hold is not None and hold.contender.is_held:
                 warn_application(
                     f"this thread or task waits for {self._name}, which it already holds; release "
                     "it first or, for nested calls only, use kv.lock(..., reentrant=True)"
                 )
+                return
+        if not caller.blocks_loop:
+            return
+        for owner, hold in self._client.holds.by_owner.items():
+            is_ahead = hold.lock.prefix in self._queue.excluded_by and hold.contender.is_held
+            if is_ahead and owner.shares_thread_or_task(caller):
+                warn_application(
+                    f"this call blocks its event loop while it waits for {self._name}, which the "
+                    "same thread holds for another task; use kvorum.AsyncClient in async code"
+                )
+                return
 
     async def _join(self, begin: Begin | None) -> Contender | None:
         label = self._label
@@ -352,17 +363,15 @@ class Lock:
             label = self._client.caller.environment.process().encode(errors="replace")
         return await self._queue.first(ttl_ms=self._ttl_ms, value=label, begin=begin)
 
-    def _guard_for(self, contender: Contender) -> LossGuard:
-        holds = self._unreleased()
-        for hold in holds:
-            if hold.contender is contender:
-                return hold.guard
-        self._acquisitions += 1
-        # Successive holds share a guard, because a program may keep its `lost` event.
-        if any(hold.guard is self._guard for hold in holds):
-            self._guard = self._new_guard()
-        contender.on_loss(self._guard.reset(contender.loss))
-        return self._guard
+    def _guard_for(self, contender: Contender, caller: Owner) -> LossGuard:
+        for outer in self._related(caller):
+            if outer.contender is contender:
+                return outer.guard
+        state = self._state
+        state.acquisitions += 1
+        guard = self._new_guard() if state.is_guard_in_use() else state.guard
+        contender.on_loss(guard.reset(contender.loss))
+        return guard
 
     def _new_guard(self) -> LossGuard:
         resume = self._client.leases.resume
@@ -389,38 +398,41 @@ class Lock:
         """
         self._client.caller.connections.check_loop()
         caller = Owner.of_caller()
-        holds = self._unreleased()
-        if not holds:
-            raise self._not_held()
-        acquired = [hold for hold in holds if not hold.is_block]
-        hold = own_hold(acquired, caller) or own_hold(holds, caller)
-        hold = hold or presumed_hold(acquired, caller)
+        related = self._related(caller)
+        acquired = [hold for hold in related if not (hold.is_block or hold.is_disowned)]
+        hold = own_hold(acquired, caller) or own_hold(related, caller)
+        hold = hold or inherited_hold(acquired, caller)
+        hold = hold or self._guess([hold for hold in self._state.claimed() if not hold.is_block])
         if hold is not None:
             if hold.is_block:
                 hold.guard.exit(None)
             await self._release(hold)
-        elif self._is_holding():
+        elif not self._state.claimed():
+            raise self._not_held()
+        elif self._state.is_holding():
             raise InvalidRequest(
                 f"{self._name} is held by a 'with' block of another thread or task, which will "
                 "release it; call release() only if lock.owned is true"
             )
 
-    async def _release(self, hold: Hold) -> None:
-        if hold.owner.generator is not None and not hold.owner.is_in_context:
-            self._changes_context = True
-        self._forget(hold)
-        others = self._client.holds.get(self._queue.prefix, [])
-        if not any(other.contender is hold.contender for other in others):
-            await hold.contender.leave()
+    def _guess(self, holds: list[Hold]) -> Hold | None:
+        """Choose which of `holds` an unrelated caller releases."""
+        if len({hold.contender for hold in holds}) > 1:
+            warn_application(
+                f"{self._name} has several acquisitions, and none belongs to this thread or task, "
+                "so the oldest is released; use one Lock object for each acquisition"
+            )
+        return holds[0] if holds else None
 
-    def _forget(self, hold: Hold) -> None:
+    async def _release(self, hold: Hold) -> None:
+        if hold.owner.generator is not None and hold.owner not in recorded_owners():
+            self._state.changes_context = True
         hold.is_released = True
-        hold.owner.is_retired = not hold.is_block
-        self._holds = [other for other in self._holds if other.is_block or not other.is_released]
-        holds = self._client.holds[self._queue.prefix]
-        holds.remove(hold)
-        if not holds:
-            del self._client.holds[self._queue.prefix]
+        if not hold.is_block:
+            self._client.holds.remove(hold)
+        hold.contender.depth -= 1
+        if not hold.contender.depth:
+            await hold.contender.leave()
 
     # --- Blocks ---
 
@@ -429,16 +441,25 @@ class Lock:
         assert hold is not None, "a blocking acquisition succeeds or raises"
         hold.is_block = True
         hold.guard.enter()
-        return self
+        if hold.owner.generator is None:
+            return self
+        # A generator may yield the result to an unrelated thread or task, such as a FastAPI route.
+        pinned = copy(self)
+        pinned._pinned = hold
+        pinned._source = self
+        return pinned
 
     def _resume_block(self, hold: Hold) -> None:
-        """Give `hold` to the caller's block, if the caller has released the lock inside one."""
-        released = [other for other in self._holds if other.is_block and other.is_released]
-        if previous := own_hold(released, hold.owner):
-            self._holds.remove(previous)
-            hold.owner = previous.owner
-            hold.is_block = True
-            hold.guard.enter()
+        """Give `hold` to the enclosing block, if the lock was released inside that block."""
+        released = [block for block in self._related_blocks(hold.owner) if block.is_released]
+        if block := own_hold(released, hold.owner):
+            self._client.holds.remove(hold)
+            block.contender = hold.contender
+            block.guard = hold.guard
+            block.is_released = False
+            block.guard.enter()
+        elif released:  # `asyncio.wait_for` may run `acquire` in a child task
+            released[-1].successor = hold
 
     async def __aexit__(
         self,
@@ -452,15 +473,11 @@ class Lock:
     async def _exit_block(self, error: BaseException | None) -> KvorumError | None:
         """Release the hold of the caller's block, and return the exception for its loss."""
         self._client.caller.connections.check_loop()
-        caller = Owner.of_caller()
-        blocks = [hold for hold in self._holds if hold.is_block]
-        # After `ExitStack.push(lock)`, the exit releases a hold that came from `acquire`.
-        hold = own_hold(blocks, caller) or own_hold(self._unreleased(), caller)
-        hold = hold or presumed_hold(blocks or self._unreleased(), caller)
-        if hold is None:
-            raise self._not_held()
-        if hold.is_released:
-            self._holds.remove(hold)
+        hold = self._exiting(Owner.of_caller())
+        if hold is not None and hold.is_released:
+            self._client.holds.remove(hold)
+            hold = hold.successor
+        if hold is None or hold.is_released:
             return None if error else self._not_held()
         failure = hold.guard.exit(error) if hold.is_block else None
         hold.is_block = False
@@ -472,27 +489,40 @@ class Lock:
 
     # --- The caller's hold ---
 
-    def _unreleased(self) -> list[Hold]:
-        # The blocking client reads properties while its event loop changes the list.
-        return [hold for hold in self._holds[:] if not hold.is_released]
+    def _related(self, caller: Owner) -> list[Hold]:
+        holds = self._client.holds.related(caller)
+        return [hold for hold in holds if hold.lock is self._state and not hold.is_released]
 
-    def _is_holding(self) -> bool:
-        return any(hold.contender.is_held for hold in self._unreleased())
+    def _related_blocks(self, caller: Owner) -> list[Hold]:
+        holds = self._client.holds.related(caller)
+        return [hold for hold in holds if hold.lock is self._state and hold.is_block]
+
+    def _own_under(self, prefix: bytes, caller: Owner) -> Hold | None:
+        """Return the caller's hold in the wait queue `prefix`, through any `Lock` object."""
+        holds = self._client.holds.related(caller)
+        holds = [hold for hold in holds if hold.lock.prefix == prefix and not hold.is_released]
+        return own_hold(holds, caller)
+
+    def _exiting(self, caller: Owner) -> Hold | None:
+        """Return the hold of the block that `caller` exits."""
+        blocks = self._related_blocks(caller)
+        # After `ExitStack.push(lock)`, the exit releases a hold that came from `acquire`.
+        acquired = [hold for hold in self._related(caller) if not hold.is_disowned]
+        if own := own_hold(blocks, caller) or own_hold(acquired, caller):
+            return own
+        if blocks:
+            return blocks[-1]
+        blocks = [hold for hold in self._state.holds if hold.is_block]
+        alike = [hold for hold in blocks if hold.owner.uses_stack == caller.uses_stack]
+        return self._guess(alike or blocks or self._state.claimed())
 
     def _presumed(self) -> Hold | None:
-        return presumed_hold(self._unreleased(), Owner.of_caller())
-
-    def _may_borrow(self, holds: list[Hold], caller: Owner) -> bool:
-        """Return whether `caller`, which inherited none of `holds`, may write with the first."""
-        if self._acquisitions == 1:
-            return True
-        if len(holds) > 1:
-            return False
-        # A write inside any block belongs to the only hold. But a write that has outlived its block
-        # must not borrow the next hold, so the caller needs some connection to the owner.
-        owner = holds[0].owner
-        is_dependency = self._changes_context and owner.generator is not None
-        return is_dependency or owner.shares_thread_or_task(caller)
+        """Return the hold that the properties describe."""
+        if self._pinned is not None:
+            return None if self._pinned.is_released else self._pinned
+        caller = Owner.of_caller()
+        hold = inherited_hold(self._related(caller), caller)
+        return hold or next(iter(self._state.claimed()), None)
 
     def _taken(self) -> Contender:
         hold = self._presumed()
@@ -500,10 +530,16 @@ class Lock:
             raise self._not_held()
         return hold.contender
 
-    def _adopt(self) -> None:
-        """Make the caller the owner of a lock that the SDK has acquired for it."""
-        for hold in self._holds:
-            hold.owner = Owner.of_caller()
+    def _adopt(self, owner: Owner) -> None:
+        """Give `owner` the lock that the SDK has acquired for it."""
+        (hold,) = self._state.holds
+        self._client.holds.remove(hold)
+        hold.owner = owner
+        self._client.holds.add(hold)
+
+    def _record_owner(self) -> None:
+        """Record the lock that the SDK has acquired for this thread in the thread's context."""
+        for hold in list(self._state.holds):
             hold.owner.record()
 
     def _not_held(self) -> InvalidRequest:

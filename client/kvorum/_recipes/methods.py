@@ -621,7 +621,7 @@ def blocking_run_as_leader(
     """Run the synchronous `function` while this client is the leader of the election `name`."""
 
     def with_twin(leadership: Leadership) -> T:
-        leadership._adopt()
+        leadership._record_owner()
         try:
             return function(BlockingLeadership(leadership, self._local()._thread))
         except Exception as error:

@@ -57,7 +57,8 @@ def test_helper_thread_of_lost_holder_does_not_get_the_successors_hold(blocking)
     blocking.break_lock("helped", lost)
     lock.acquire()
     assert in_other_thread(lambda: lock.token) == lost
-    in_other_thread(lock.release)
+    with pytest.warns(UserWarning, match="the oldest is released"):
+        in_other_thread(lock.release)
     assert lock.owned
     lock.release()
 
@@ -87,6 +88,74 @@ def test_route_writes_with_the_shared_lock_of_its_dependency(blocking):
         in_other_thread(write)
         request.__exit__(None, None, None)
     assert blocking.get("requests").value == b"3"
+
+
+def test_late_write_of_a_route_does_not_borrow_the_next_hold(blocking):
+    lock = blocking.lock("late")
+
+    @contextmanager
+    def dependency():
+        with lock as entered:
+            yield entered
+
+    with dependency() as first:
+        pass
+    with dependency() as second:
+        assert in_other_thread(lambda: (first.held, second.held)) == (False, True)
+        with pytest.raises(LockLost, match="released"):
+            blocking.put("k", "late", holding=first)
+    with first:
+        blocking.put("k", "again", holding=first)
+
+
+def lose(blocking, lock, name):
+    blocking.break_lock(name, lock.token)
+    with pytest.raises(LockLost):
+        blocking.put("k", "late", holding=lock)
+
+
+def test_nested_holder_that_saw_its_loss_can_acquire_again(blocking):
+    lock = blocking.lock("nested", reentrant=True)
+    lock.acquire()
+    lock.acquire()
+    lose(blocking, lock, "nested")
+    assert not lock.owned
+    with pytest.raises(LockLost):
+        lock.acquire()
+    assert not lock.owned
+    with lock:
+        assert in_other_thread(lambda: lock.held)
+    in_other_thread(lock.acquire)
+    lock.release()
+    assert lock.locked(), "a late release frees only the lost hold"
+
+
+def test_stack_closed_by_another_thread_does_not_exit_a_broken_block(blocking):
+    lock = blocking.lock("stacked")
+    lost = lock.lost
+    lock.__enter__()
+    lose(blocking, lock, "stacked")
+    stack = ExitStack()
+    in_other_thread(lambda: stack.enter_context(lock))
+    in_other_thread(stack.close)
+    assert not lock.locked()
+    with pytest.raises(LockLost):
+        lock.__exit__(None, None, None)
+    with lock:
+        assert not lost.is_set()
+
+
+async def test_block_releases_a_lock_that_a_child_task_has_acquired_again(kv):
+    async with kv.lock("again") as lock:
+        await lock.release()
+        await asyncio.create_task(lock.acquire())
+    assert not await lock.locked()
+
+
+async def test_blocking_wait_for_another_task_of_the_thread_warns(blocking):
+    lock = blocking.lock("same loop")
+    with lock, pytest.warns(UserWarning, match="blocks its event loop"):
+        assert not contextvars.Context().run(lock.acquire, timeout=0.01)
 
 
 def test_exit_stack_releases_a_pushed_lock(blocking):

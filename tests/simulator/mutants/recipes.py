@@ -20,10 +20,11 @@ DAY_SECONDS = 86_400.0
 
 def release_reentrant_lock_early(patch: pytest.MonkeyPatch) -> None:
     """A reentrant lock that was acquired twice is released by the first exit."""
+    original = Lock._release
 
     async def release(self: Lock, hold: Hold) -> None:
-        self._forget(hold)
-        await hold.contender.leave()
+        hold.contender.depth = 1
+        await original(self, hold)
 
     patch.setattr(Lock, "_release", release)
 
