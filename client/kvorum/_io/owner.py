@@ -38,6 +38,7 @@ class Owner:
         "_task",
         "_thread",
         "blocks_loop",
+        "functions",
         "generator",
         "is_retired",
         "uses_stack",
@@ -46,9 +47,11 @@ class Owner:
     def __init__(self, task: asyncio.Task[object] | None = None) -> None:
         self._thread = ref(calling_thread())
         self._task = None if task is None else ref(task)
-        frame = _application_frame()
-        self.generator = _enclosing_generator(frame)
-        self.uses_stack = frame.f_globals.get("__name__") == "contextlib"
+        frames = _application_frames()
+        self.functions = [frame.f_code for frame in frames]
+        """The functions that were running, innermost first."""
+        self.generator = next(filter(_is_generator, frames), None)
+        self.uses_stack = bool(frames) and frames[0].f_globals.get("__name__") == "contextlib"
         """Whether an `ExitStack` made the call. Any thread may close a stack."""
         self.blocks_loop = (
             task is None and bool(asyncio._get_running_loop()) and not is_for_thread()
@@ -96,21 +99,20 @@ def recorded_owners() -> list[Owner]:
     return [owner for owner in owners if owner is not None and not owner.is_retired]
 
 
-def _application_frame() -> FrameType:
-    """Return the frame that called the SDK, or else the outermost frame of the task."""
-    frame = sys._getframe(1)
-    while is_in_sdk(frame) and (parent := _parent(frame)) is not None:
-        frame = parent
-    return frame
-
-
-def _enclosing_generator(frame: FrameType | None) -> FrameType | None:
+def _application_frames() -> list[FrameType]:
+    """Return the stack of this thread or task from the caller of the SDK outwards."""
+    frames: list[FrameType] = []
+    frame: FrameType | None = sys._getframe(1)
     while frame is not None:
-        code = frame.f_code
-        if code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR) and code.co_name != "<genexpr>":
-            return frame
+        if frames or not is_in_sdk(frame):
+            frames.append(frame)
         frame = _parent(frame)
-    return None
+    return frames
+
+
+def _is_generator(frame: FrameType) -> bool:
+    code = frame.f_code
+    return bool(code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR)) and code.co_name != "<genexpr>"
 
 
 def _parent(frame: FrameType) -> FrameType | None:

@@ -40,6 +40,15 @@ class Hold:
     is_disowned: bool = False
     successor: "Hold | None" = None
 
+    def encloses(self, caller: Owner, *, is_block: bool) -> bool:
+        """Return whether a new acquisition by the owner, described by `caller`, is nested."""
+        if not self.is_disowned:
+            return True
+        # Without a release, the hold lasts until the function that acquired it returns or calls
+        # `acquire` again. Until then, its callees may be using values that it read under the lock.
+        running = caller.functions if is_block else caller.functions[1:]
+        return bool(self.owner.functions) and self.owner.functions[0] in running
+
 
 @dataclass(slots=True, eq=False)
 class LockState:
@@ -48,8 +57,6 @@ class LockState:
     Attributes:
         guard: The guard that successive holds share, because a program may keep its `lost` event.
         acquisitions: The number of acquisitions so far, without re-entries.
-        changes_context: Whether a generator has acquired the lock in one context and released it in
-            another, as a FastAPI dependency does.
     """
 
     prefix: bytes
@@ -57,16 +64,12 @@ class LockState:
     holds: dict[Hold, None] = field(default_factory=dict)
     admission: Admission | None = None
     acquisitions: int = 0
-    changes_context: bool = False
 
     def is_holding(self) -> bool:
         return any(not hold.is_released and hold.contender.is_held for hold in self.holds)
 
     def is_guard_in_use(self) -> bool:
-        return any(
-            hold.guard is self.guard and not (hold.is_released or hold.is_disowned)
-            for hold in self.holds
-        )
+        return any(hold.guard is self.guard and not hold.is_released for hold in self.holds)
 
     def claimed(self) -> list[Hold]:
         """Return the holds for which an unrelated thread or task may be acting.
@@ -76,19 +79,6 @@ class LockState:
         """
         unreleased = [hold for hold in list(self.holds) if not hold.is_released]
         return [hold for hold in unreleased if not hold.is_disowned] or unreleased
-
-    def lends_to(self, caller: Owner) -> bool:
-        """Return whether the unrelated `caller` may write with the oldest hold."""
-        if self.acquisitions == 1:
-            return True
-        holds = self.claimed()
-        if len(holds) != 1:
-            return False
-        # A write inside any block belongs to the only hold. But a write that has outlived its block
-        # must not borrow the next hold, so the caller needs some connection to the owner.
-        owner = holds[0].owner
-        is_dependency = self.changes_context and owner.generator is not None
-        return is_dependency or owner.shares_thread_or_task(caller)
 
 
 class Holds:

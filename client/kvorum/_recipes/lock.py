@@ -26,7 +26,7 @@ from kvorum._blocking import (
 )
 from kvorum._errors import InvalidRequest, KvorumError, Locked, LockLost
 from kvorum._io.loop_thread import current_owner
-from kvorum._io.owner import Owner, recorded_owners
+from kvorum._io.owner import Owner
 from kvorum._io.tracing import traced
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.fence import Fence
@@ -118,7 +118,7 @@ class Lock:
     def owned(self) -> bool:
         """Whether the calling thread or task has acquired this object, and still holds it.
 
-        Once this has reported a loss, the caller need not release the lock to acquire it again.
+        Once this has reported a loss, the caller need not release the lock.
         """
         caller = Owner.of_caller()
         hold = own_hold(self._related(caller), caller)
@@ -127,6 +127,8 @@ class Lock:
         if hold.contender.is_held:
             return True
         if not (hold.is_block or hold.is_disowned):
+            hold.guard = self._new_guard()  # frees the shared guard for later holds
+            hold.guard.reset(hold.contender.loss)
             self._client.holds.disown(hold)
         return False
 
@@ -157,13 +159,7 @@ class Lock:
             raise self._not_held()
         caller = Owner.of_caller()
         hold = self._pinned or inherited_hold(self._related(caller), caller)
-        if hold is None and (claimed := self._state.claimed()):
-            hold = claimed[0]
-            if not self._state.lends_to(caller):
-                raise LockLost(
-                    f"{self._name} is held by another thread or task, so nothing was written; to "
-                    "write for that holder, let it pass lock.fence instead of the lock"
-                )
+        hold = hold or self._borrow(caller)
         if hold is None or hold.is_released or not hold.contender.is_held:
             reason = hold.contender.loss() if hold else None
             raise LockLost(
@@ -280,14 +276,14 @@ class Lock:
         return True
 
     async def _acquire(
-        self, *, blocking: bool = True, timeout: Duration | None = None
+        self, *, blocking: bool = True, timeout: Duration | None = None, is_block: bool = False
     ) -> Hold | None:
         """Return a new hold of the caller, or None if the lock is taken and not `blocking`."""
         self._client.caller.connections.check_process()
         caller = Owner.of_caller()
         contender = None
         try:
-            contender = self._reenter(caller)
+            contender = self._reenter(caller, is_block=is_block)
             if contender is None:
                 contender = await (self._wait(caller, timeout) if blocking else self._join(None))
         finally:
@@ -295,7 +291,7 @@ class Lock:
                 caller.retire()
         if contender is None:
             return None
-        hold = Hold(self._state, contender, caller, self._guard_for(contender, caller))
+        hold = Hold(self._state, contender, caller, self._guard_for(contender, caller), is_block)
         contender.depth += 1
         self._client.holds.add(hold)
         pinned = self._pinned
@@ -303,10 +299,13 @@ class Lock:
             self._pinned = None  # the application now uses this copy as an ordinary lock
         return hold
 
-    def _reenter(self, caller: Owner) -> Contender | None:
+    def _reenter(self, caller: Owner, *, is_block: bool) -> Contender | None:
         """Return the contender of the caller's hold if that can be re-entered."""
         outer = self._own_under(self._queue.prefix, caller)
-        if outer is None or outer.is_disowned:
+        while outer is not None and not outer.encloses(caller, is_block=is_block):
+            self._client.holds.remove(outer)
+            outer = self._own_under(self._queue.prefix, caller)
+        if outer is None:
             return None
         if not self._reentrant and outer.lock is not self._state:
             return None
@@ -425,8 +424,6 @@ class Lock:
         return holds[0] if holds else None
 
     async def _release(self, hold: Hold) -> None:
-        if hold.owner.generator is not None and hold.owner not in recorded_owners():
-            self._state.changes_context = True
         hold.is_released = True
         if not hold.is_block:
             self._client.holds.remove(hold)
@@ -437,9 +434,8 @@ class Lock:
     # --- Blocks ---
 
     async def __aenter__(self) -> Self:
-        hold = await self._acquire(timeout=self._timeout)
+        hold = await self._acquire(timeout=self._timeout, is_block=True)
         assert hold is not None, "a blocking acquisition succeeds or raises"
-        hold.is_block = True
         hold.guard.enter()
         if hold.owner.generator is None:
             return self
@@ -523,6 +519,27 @@ class Lock:
         caller = Owner.of_caller()
         hold = inherited_hold(self._related(caller), caller)
         return hold or next(iter(self._state.claimed()), None)
+
+    def _borrow(self, caller: Owner) -> Hold | None:
+        """Return the hold with which an unrelated `caller` may write, or raise `LockLost`."""
+        holds = self._state.claimed()
+        if not holds:
+            return None
+        if self._state.acquisitions == 1:
+            return holds[0]
+        # A write that has outlived its block must not borrow the hold of the next thread or task.
+        remedy = "let it pass lock.fence, or in a generator yield the value after 'as'"
+        if len(holds) > 1 or not holds[0].owner.shares_thread_or_task(caller):
+            raise LockLost(
+                f"{self._name} is held by another thread or task, so nothing was written; to write "
+                f"for that holder, {remedy}"
+            )
+        # Released programs rely on this case, although in a pool the thread matches by chance.
+        warn_application(
+            f"this thread acquired {self._name} in another context, possibly for another request; "
+            f"to write for the right holder, {remedy}"
+        )
+        return holds[0]
 
     def _taken(self) -> Contender:
         hold = self._presumed()

@@ -73,21 +73,16 @@ def test_block_that_released_early_does_not_free_the_next_holder(blocking):
     assert lock.locked()
 
 
-def test_route_writes_with_the_shared_lock_of_its_dependency(blocking):
+def test_route_that_names_the_shared_object_is_rejected_or_warned(blocking):
     lock = blocking.lock("dependency")
     write = functools.partial(blocking.increment, "requests", holding=lock)
-
-    @contextmanager
-    def dependency():
-        with lock:
-            yield
-
-    for _ in range(3):
-        request = dependency()
-        in_other_thread(request.__enter__)
-        in_other_thread(write)
-        request.__exit__(None, None, None)
-    assert blocking.get("requests").value == b"3"
+    lock(write)()
+    with lock:
+        with pytest.raises(LockLost, match="yield the value after 'as'"):
+            in_other_thread(write)
+        with pytest.warns(UserWarning, match="in another context"):
+            contextvars.Context().run(write)
+    assert blocking.get("requests").value == b"2"
 
 
 def test_late_write_of_a_route_does_not_borrow_the_next_hold(blocking):
@@ -114,20 +109,33 @@ def lose(blocking, lock, name):
         blocking.put("k", "late", holding=lock)
 
 
-def test_nested_holder_that_saw_its_loss_can_acquire_again(blocking):
+def test_lost_hold_without_a_release_ends_with_its_function(blocking):
     lock = blocking.lock("nested", reentrant=True)
-    lock.acquire()
-    lock.acquire()
-    lose(blocking, lock, "nested")
-    assert not lock.owned
-    with pytest.raises(LockLost):
+
+    def work(depth):
         lock.acquire()
-    assert not lock.owned
+        if depth:
+            work(depth - 1)
+        else:
+            lose(blocking, lock, "nested")
+        assert not lock.owned
+        with pytest.raises(LockLost):
+            lock(print)()
+
+    work(1)
     with lock:
         assert in_other_thread(lambda: lock.held)
+
+
+def test_holder_that_saw_its_loss_does_not_affect_its_successor(blocking):
+    lock = blocking.lock("succeeded")
+    lock.acquire()
+    lose(blocking, lock, "succeeded")
+    assert not lock.owned
     in_other_thread(lock.acquire)
+    assert lock.lost.is_set()
     lock.release()
-    assert lock.locked(), "a late release frees only the lost hold"
+    assert lock.locked()
 
 
 def test_stack_closed_by_another_thread_does_not_exit_a_broken_block(blocking):
