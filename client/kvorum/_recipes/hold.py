@@ -41,9 +41,7 @@ class Hold:
     successor: "Hold | None" = None
 
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
-        """Return whether a new acquisition by the owner, described by `caller`, is nested."""
-        if not self.is_disowned:
-            return True
+        """Return whether the owner of this disowned hold makes the call `caller` inside it."""
         # Without a release, the hold lasts until the function that acquired it returns or calls
         # `acquire` again. Until then, its callees may be using values that it read under the lock.
         running = caller.functions if is_block else caller.functions[1:]

@@ -302,7 +302,9 @@ class Lock:
     def _reenter(self, caller: Owner, *, is_block: bool) -> Contender | None:
         """Return the contender of the caller's hold if that can be re-entered."""
         outer = self._own_under(self._queue.prefix, caller)
-        while outer is not None and not outer.encloses(caller, is_block=is_block):
+        while outer is not None and outer.is_disowned:
+            if self._reentrant and outer.encloses(caller, is_block=is_block):
+                break
             self._client.holds.remove(outer)
             outer = self._own_under(self._queue.prefix, caller)
         if outer is None:

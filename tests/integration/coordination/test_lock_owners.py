@@ -127,6 +127,15 @@ def test_lost_hold_without_a_release_ends_with_its_function(blocking):
         assert in_other_thread(lambda: lock.held)
 
 
+def test_plain_lock_can_be_entered_after_owned_has_reported_its_loss(blocking):
+    lock = blocking.lock("plain")
+    lock.acquire()
+    lose(blocking, lock, "plain")
+    assert not lock.owned
+    with lock:
+        assert lock.owned
+
+
 def test_holder_that_saw_its_loss_does_not_affect_its_successor(blocking):
     lock = blocking.lock("succeeded")
     lock.acquire()
