@@ -22,6 +22,7 @@ from kvorum import (
     Unavailable,
     UnknownOutcome,
 )
+from kvorum._archive.errors import ArchiveError, ArchiveIOError, InvalidArchive
 
 DIED_BY_SIGNAL = 128
 """Added to a signal number to form the exit code, as in a shell."""
@@ -87,6 +88,8 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
     """
     line = str(error) or type(error).__name__
     match error:
+        case ArchiveError():
+            return stop_for_archive(error)
         case Unavailable() | DeadlineExceeded():
             # TLS errors and most specific errors, such as those of a backup, include a remedy.
             is_tls_error = " TLS" in line or "certificate" in line
@@ -113,6 +116,17 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
             return Stop(Exit.LOST, line)
         case _:
             return Stop(Exit.REFUSED, f"{subject}: {line}")
+
+
+def stop_for_archive(error: ArchiveError) -> Stop:
+    """Convert an archive's error, which can also occur in a command without a cluster."""
+    match error:
+        case InvalidArchive():
+            return Stop(Exit.USAGE, str(error))
+        case ArchiveIOError():
+            return Stop(Exit.INPUT_OUTPUT, str(error))
+        case _:
+            return Stop(Exit.REFUSED, str(error))
 
 
 def require_unix(feature: str) -> None:

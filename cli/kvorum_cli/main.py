@@ -21,7 +21,8 @@ try:
 
     import click
 
-    from kvorum_cli.exits import Exit, OutputClosed, Stop
+    from kvorum._archive.errors import ArchiveError
+    from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for_archive
     from kvorum_cli.settings import CommandGroup, LazyCommands, show_help_without_subcommand
     from kvorum_cli.views.output import discard, write_note
     from kvorum_proto.shorten import shorten
@@ -151,6 +152,9 @@ def run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
     except Stop as stop:
         return _end(stop.code, str(stop))
+    except ArchiveError as error:
+        converted = stop_for_archive(error)
+        return _end(converted.code, str(converted))
     except click.UsageError as error:
         return _end(Exit.USAGE, usage_line(error))
     except click.ClickException as error:

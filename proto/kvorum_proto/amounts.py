@@ -18,6 +18,7 @@ _INPUT_SUFFIXES: Mapping[str, Mapping[str, int]] = {
     "bytes": {**_SUFFIXES["bytes"], "GB": 10**9, "MB": 10**6, "kB": 10**3, "B": 1},
     "ms": {"d": 86_400_000, **_SUFFIXES["ms"], "m": 60_000},
 }
+_SIZES = ("B", "kB", "MB", "GB", "TB")
 
 
 def unit_of(name: str) -> str:
@@ -74,3 +75,17 @@ def parse_limits(words: Iterable[str]) -> dict[str, int]:
         except ValueError as error:
             raise ValueError(f"{word!r} is invalid: {error}") from None
     return limits
+
+
+def human_size(size_bytes: int) -> str:
+    """Format a size with a decimal (SI) unit.
+
+    >>> human_size(999), human_size(1_200_000), human_size(25_000_000_000)
+    ('999 B', '1.2 MB', '25.0 GB')
+    """
+    size = float(size_bytes)
+    for unit in _SIZES:
+        if size < 1000 or unit == _SIZES[-1]:
+            break
+        size /= 1000
+    return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"

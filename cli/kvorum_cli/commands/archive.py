@@ -19,19 +19,19 @@ from typing import BinaryIO
 import click
 
 from kvorum import AsyncClient
-from kvorum._cluster.change_feed import ChangeFeed
-from kvorum_cli.archive.follower import Follower, Options
-from kvorum_cli.archive.inspection import Report, inspect_archive
-from kvorum_cli.archive.lookup import locate, open_archives, open_store, time_text
-from kvorum_cli.archive.merge import Merge, scratch_errors
+from kvorum._archive.change_feed import ChangeFeed
+from kvorum._archive.follower import Follower, Options
+from kvorum._archive.inspection import Report, inspect_archive
+from kvorum._archive.lookup import locate, open_archives, open_store, time_text
+from kvorum._archive.merge import Merge, scratch_errors
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.signals import handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note
-from kvorum_cli.views.table import human_size
+from kvorum_proto.amounts import human_size
 from kvorum_proto.times import to_microseconds
-from kvorum_proto.user_files import scratch_near
+from kvorum_proto.user_files import expand_home, scratch_near
 
 KEEP_SECONDS_MAX = 36_500 * 86_400
 
@@ -75,6 +75,7 @@ def follow(archive: str, keep: float, interval: float) -> None:
     or Ctrl-C. ARCHIVE is a directory or s3://BUCKET/PREFIX. S3 is configured with
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
     """
+    expand_home(archive, write_note)  # warns about a directory that is named "~"
     store, _ = open_store(archive, create=True)
 
     async def run(client: AsyncClient) -> None:

@@ -20,7 +20,7 @@ from typing import Any
 
 import click
 
-from kvorum_cli.archive.lookup import is_archive
+from kvorum._archive.lookup import is_archive
 from kvorum_cli.commands.archive import archived_state, follow, show_archive, unfollow
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
@@ -46,8 +46,8 @@ from kvorum_cli.views.output import (
     write_note,
     write_stderr,
 )
-from kvorum_cli.views.table import human_size
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
+from kvorum_proto.amounts import human_size
 from kvorum_proto.user_files import STANDARD_STREAM, seekable
 from kvorum_proto.wire.backup_file import (
     FORMAT,

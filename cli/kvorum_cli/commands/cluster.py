@@ -48,13 +48,12 @@ from kvorum_cli.views.table import (
     NodeView,
     console,
     headline,
-    human_size,
     node_table,
     print_renderables,
     table_of,
 )
 from kvorum_proto.agreement import VOTERS_MAX
-from kvorum_proto.amounts import amount_of, parse_limits
+from kvorum_proto.amounts import amount_of, human_size, parse_limits
 
 WATCH_SECONDS = 1.0
 STATUS_SECONDS_MAX = 2.0

@@ -16,7 +16,7 @@ from typing import BinaryIO
 import click
 
 from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
-from kvorum_cli.archive.lookup import is_archive
+from kvorum._archive.lookup import is_archive
 from kvorum_cli.commands.archive import archived_state
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar

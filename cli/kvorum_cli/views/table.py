@@ -21,6 +21,7 @@ from rich.measure import Measurement
 from rich.table import Table
 
 from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
+from kvorum_proto.amounts import human_size
 
 CATALOG_GROUP = 0
 HEALTHY = "healthy"
@@ -36,7 +37,6 @@ _STYLES = {
     "leaving": "yellow",
     "expected": "yellow",
 }
-_SIZES = ("B", "kB", "MB", "GB", "TB")
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,20 +95,6 @@ class NodeView:
     def term(self) -> int:
         """The highest election term among the node's groups."""
         return max((group.term for group in self.groups), default=0)
-
-
-def human_size(size_bytes: int) -> str:
-    """Format a size with a decimal (SI) unit.
-
-    >>> human_size(999), human_size(1_200_000), human_size(25_000_000_000)
-    ('999 B', '1.2 MB', '25.0 GB')
-    """
-    size = float(size_bytes)
-    for unit in _SIZES:
-        if size < 1000 or unit == _SIZES[-1]:
-            break
-        size /= 1000
-    return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
 
 
 def short_cluster_id(cluster_id: bytes) -> str:

@@ -11,15 +11,15 @@ from contextlib import nullcontext, suppress
 import pytest
 
 from kvorum import InvalidRequest, Put
-from kvorum._cluster.change_feed import ChangeFeed
-from kvorum_cli.archive.follower import Follower, Options
-from kvorum_cli.archive.inspection import inspect_archive
-from kvorum_cli.archive.lookup import NotCovered, locate, open_archives, open_store, time_text
-from kvorum_cli.archive.merge import Merge
-from kvorum_cli.archive.objects import show_nothing
-from kvorum_cli.archive.store import Damaged, DirectoryStore, StoreFailed, StoreFull
-from kvorum_cli.archive.upkeep import oldest_needed
-from kvorum_cli.exits import Stop
+from kvorum._archive.change_feed import ChangeFeed
+from kvorum._archive.errors import ArchiveError
+from kvorum._archive.follower import Follower, Options
+from kvorum._archive.inspection import inspect_archive
+from kvorum._archive.lookup import NotCovered, locate, open_archives, open_store, time_text
+from kvorum._archive.merge import Merge
+from kvorum._archive.objects import show_nothing
+from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed, StoreFull
+from kvorum._archive.upkeep import oldest_needed
 from kvorum_cli.main import run
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock, LeasesBlock
 from tests.kit.cluster import reusable_cluster, run_program, running_cluster
@@ -257,7 +257,7 @@ async def test_deleted_archive_is_started_again_but_not_its_directory(site, foll
 async def test_failing_full_backups_are_spaced_out(site):
     follower = await site.follower(interval=300, store=SmallDisk(site.root, 10))
     for words in ("is full", "is full", "waiting 600 s", "waiting 600 s"):
-        with pytest.raises(Stop, match=words):
+        with pytest.raises(ArchiveError, match=words):
             await follower.step()
     assert site.files("bases") == []
 
@@ -288,7 +288,7 @@ async def test_follower_catches_up_in_the_folder_of_its_cluster(site, follower):
     site.events.clear()
     await site.write(await site.follower(store=open_store(str(folder))[0]), "1")
     assert (site.value(), site.events) == (b"1", ["catching up", "following"])
-    with pytest.raises(Stop, match="name it after the cluster ID"):
+    with pytest.raises(ArchiveError, match="name it after the cluster ID"):
         open_archives(str(folder.rename(site.root / "copy")))
 
 

@@ -16,9 +16,9 @@ import time
 import pytest
 
 from kvorum import KvorumError, PermissionDenied
-from kvorum_cli.archive.lookup import locate, time_text
+from kvorum._archive.errors import ArchiveError
+from kvorum._archive.lookup import locate, time_text
 from kvorum_cli.commands.archive import archived_state
-from kvorum_cli.exits import Stop
 from kvorum_proto.times import from_microseconds
 from tests.integration.recovery.test_archive import contents, now_us
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, NodeProcess, run_program
@@ -106,7 +106,7 @@ def following(cluster, archive, log):
 async def until(condition, log):
     deadline = time.monotonic() + 3 * WAIT_TIMEOUT_SECONDS
     while time.monotonic() < deadline:
-        with contextlib.suppress(Stop):
+        with contextlib.suppress(ArchiveError):
             if await asyncio.to_thread(condition):
                 return
         await asyncio.sleep(0.3)

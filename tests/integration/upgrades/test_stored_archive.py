@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvorum_cli.archive.segment_file import FORMAT
+from kvorum._archive.segment_file import FORMAT
 from tests.integration.upgrades.test_released_data import unpack_file
 from tests.integration.upgrades.write_released_data import MONTH_SECONDS, contents
 from tests.kit.cluster import Cluster, run_program

@@ -11,11 +11,11 @@ from kvorum_cli.views.table import (
     NodeView,
     console,
     headline,
-    human_size,
     node_row,
     node_table,
     print_renderables,
 )
+from kvorum_proto.amounts import human_size
 
 CATALOG = GroupStatus(
     group=0, replica=1, role="follower", term=1, leader="n2", commit=1, applied=1, log_first=1,

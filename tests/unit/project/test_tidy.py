@@ -64,7 +64,7 @@ ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
     "grpc_health": ("kvorum_server.clients.health_service",),
     "grpc_reflection": ("kvorum_server.clients.reflection_service",),
     "ngh2": ("kvorum_server.transport.http2.engine",),
-    "obstore": ("kvorum_cli.archive.s3_store",),
+    "obstore": ("kvorum._archive.s3_store",),
     "prometheus_client": ("kvorum_server.http.metrics",),
     "pytest": ("kvorum_pytest",),
     "rich": ("kvorum_cli",),

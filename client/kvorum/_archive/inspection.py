@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass, field
 
-from kvorum_cli.archive.lookup import Index
-from kvorum_cli.archive.objects import Archive, Segment, Show, segment_name
-from kvorum_cli.archive.store import Damaged
+from kvorum._archive.lookup import Index
+from kvorum._archive.objects import Archive, Segment, Show, segment_name
+from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import ArchiveBase
 
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from kvorum_cli.archive.segment_file import SegmentReader
-from kvorum_cli.archive.store import Damaged, Store
+from kvorum._archive.segment_file import SegmentReader
+from kvorum._archive.store import Damaged, Store
 from kvorum_proto.archive_pb2 import ArchiveBase, ArchiveObject, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.wire.backup_file import BackupError, BackupReader

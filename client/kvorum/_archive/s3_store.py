@@ -12,8 +12,8 @@ from typing import Any, BinaryIO
 import obstore.store
 from obstore.exceptions import AlreadyExistsError, BaseError
 
-from kvorum_cli.archive.store import EXCLUSIVE_BYTES_MAX, Damaged, StoreFailed
-from kvorum_cli.exits import Exit, Stop
+from kvorum._archive.errors import InvalidArchive
+from kvorum._archive.store import EXCLUSIVE_BYTES_MAX, Damaged, StoreFailed
 
 PART_BYTES = 8 << 20
 PARTS_MAX = 9000
@@ -106,7 +106,7 @@ def _check_variables() -> None:
         if re.fullmatch(names, name):
             found = re.fullmatch(values, os.environ[name], re.ASCII)
             if not found or int(found.groupdict().get("port") or 0) >= 1 << 16:
-                raise Stop(Exit.USAGE, f"{name} must be {expected}")  # the value may be secret
+                raise InvalidArchive(f"{name} must be {expected}")  # the value may be secret
 
 
 def reason_of(message: str) -> str:

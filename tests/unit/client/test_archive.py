@@ -6,15 +6,15 @@ from contextlib import closing
 
 import pytest
 
-from kvorum._cluster.change_feed import Cut
-from kvorum_cli.archive.changes import Changes
-from kvorum_cli.archive.lookup import Index, NotCovered
-from kvorum_cli.archive.objects import Archive
-from kvorum_cli.archive.s3_store import S3Store, reason_of
-from kvorum_cli.archive.segment_file import SegmentReader, SegmentWriter
-from kvorum_cli.archive.store import DirectoryStore
-from kvorum_cli.archive.tail import NewBase, Tail, append
-from kvorum_cli.exits import Stop
+from kvorum._archive.change_feed import Cut
+from kvorum._archive.changes import Changes
+from kvorum._archive.errors import ArchiveError
+from kvorum._archive.lookup import Index, NotCovered
+from kvorum._archive.objects import Archive
+from kvorum._archive.s3_store import S3Store, reason_of
+from kvorum._archive.segment_file import SegmentReader, SegmentWriter
+from kvorum._archive.store import DirectoryStore
+from kvorum._archive.tail import NewBase, Tail, append
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
@@ -123,7 +123,7 @@ def test_malformed_s3_variable_is_named(name, value, monkeypatch):
     valid = dict.fromkeys(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), "dummy")
     for variable in {**valid, "AWS_ENDPOINT_URL": "http://127.0.0.1:1", name: value}.items():
         monkeypatch.setenv(*variable)
-    with pytest.raises(Stop, match=f"{name} must be"):
+    with pytest.raises(ArchiveError, match=f"{name} must be"):
         S3Store("s3://bucket")  # sends no request
 
 

@@ -9,10 +9,10 @@ from itertools import groupby
 from pathlib import Path
 from typing import BinaryIO
 
-from kvorum_cli.archive.changes import Changes, Record
-from kvorum_cli.archive.objects import Archive, Show, show_nothing
-from kvorum_cli.archive.store import Damaged
-from kvorum_cli.exits import Exit, Stop
+from kvorum._archive.changes import Changes, Record
+from kvorum._archive.errors import ArchiveIOError
+from kvorum._archive.objects import Archive, Show, show_nothing
+from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.wire.backup_file import (
@@ -156,9 +156,7 @@ def scratch_errors(scratch: Path | None) -> Iterator[None]:
         yield
     except (OSError, sqlite3.OperationalError) as error:
         places = " and ".join(str(one) for one in (scratch, tempfile.gettempdir()) if one)
-        raise Stop(
-            Exit.INPUT_OUTPUT, f"{error}; check the free space in {places}, or set TMPDIR"
-        ) from None
+        raise ArchiveIOError(f"{error}; check the free space in {places}, or set TMPDIR") from None
 
 
 def _groups(

@@ -6,10 +6,9 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from kvorum_cli.archive.objects import Archive
-from kvorum_cli.archive.store import Damaged, DirectoryStore, Store
-from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.views.output import write_note
+from kvorum._archive.errors import ArchiveError, InvalidArchive
+from kvorum._archive.objects import Archive
+from kvorum._archive.store import Damaged, DirectoryStore, Store
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.times import from_microseconds
 from kvorum_proto.user_files import expand_home
@@ -19,11 +18,11 @@ URL = re.compile(r"[A-Za-z][\w+]+:/")
 S3_URL = re.compile(r"s3://[A-Za-z0-9][\w.-]*(/[^@?#]*)?", re.ASCII)
 
 
-class NotCovered(Stop):
+class NotCovered(ArchiveError):
     """An archive has no state for a time."""
 
     def __init__(self, line: str) -> None:
-        super().__init__(Exit.REFUSED, f"{line}; 'kvorum backup inspect' lists the periods")
+        super().__init__(f"{line}; 'kvorum backup inspect' lists the periods")
 
 
 def is_archive(location: str) -> bool:
@@ -43,8 +42,7 @@ def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]
     whole = store.location if URL.match(location) else Path(store.location).absolute().as_posix()
     parent, _, name = whole.rpartition("/")
     if not CLUSTER.fullmatch(name):
-        raise Stop(
-            Exit.USAGE,
+        raise InvalidArchive(
             f"{location} has the contents of a cluster's folder; name it after the cluster ID, "
             "which 'kvorum backup inspect' prints for a file in bases/",
         )
@@ -53,17 +51,16 @@ def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]
 
 def _store_at(location: str, *, create: bool) -> Store:
     if location not in ("", "-") and not URL.match(location):
-        return DirectoryStore(expand_home(location, write_note), create=create)
+        return DirectoryStore(expand_home(location, str), create=create)
     # The location is not repeated, because it may contain credentials.
     if not S3_URL.fullmatch(location):
-        raise Stop(
-            Exit.USAGE,
+        raise InvalidArchive(
             "an archive is a directory or s3://BUCKET/PREFIX; put an endpoint in AWS_ENDPOINT_URL, "
             "and credentials in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         )
     if not importlib.util.find_spec("obstore"):
-        raise Stop(Exit.USAGE, "an archive in S3 requires obstore: pip install 'kvorum[s3]'")
-    from kvorum_cli.archive.s3_store import S3Store  # optional dependency
+        raise InvalidArchive("an archive in S3 requires obstore: pip install 'kvorum[s3]'")
+    from kvorum._archive.s3_store import S3Store  # optional dependency
 
     return S3Store(location.rstrip("/"))
 
@@ -73,8 +70,7 @@ def open_archives(location: str) -> list[Archive]:
     store, names = open_store(location)
     clusters = [one for one in names if CLUSTER.fullmatch(one) and "segments" in store.names(one)]
     if not clusters:
-        raise Stop(
-            Exit.USAGE,
+        raise InvalidArchive(
             f"{location} is a directory without an archive; give a backup file, or the ARCHIVE of "
             "'kvorum backup follow'",
         )
@@ -157,5 +153,5 @@ def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
     # The newest cluster may be an empty one that started after the disks were lost.
     if len(found) > 1:
         choices = (f"{i.archive.location} (until {time_text(i.newest.time_us)})" for i, _ in found)
-        raise Stop(Exit.USAGE, f"{location} holds several clusters; give {' or '.join(choices)}")
+        raise InvalidArchive(f"{location} holds several clusters; give {' or '.join(choices)}")
     return found[0]

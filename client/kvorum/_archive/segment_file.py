@@ -7,7 +7,7 @@ block holds a ``ChangePage``, and its count is the number of the partition.
 from collections.abc import Iterator
 from typing import BinaryIO
 
-from kvorum_cli.exits import Exit, Stop
+from kvorum._archive.errors import ArchiveError
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.wire.backup_file import PREAMBLE, BlockKind, BlockReader, BlockWriter
@@ -35,7 +35,7 @@ class SegmentWriter(BlockWriter):
 
 
 class SegmentReader(BlockReader):
-    """Reads a segment. Raises `CorruptBackup`, or `Stop` for a newer format."""
+    """Reads a segment. Raises `CorruptBackup`, or `ArchiveError` for a newer format."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
         preamble = file.read(PREAMBLE.size)
@@ -45,7 +45,7 @@ class SegmentReader(BlockReader):
         # The first digest covers the preamble, so corruption is not taken for a newer format.
         _, _, payload = self._read_block()
         if (found := PREAMBLE.unpack(preamble)[1]) > FORMAT:
-            raise Stop(Exit.REFUSED, f"{name} has archive format {found}; upgrade kvorum")
+            raise ArchiveError(f"{name} has archive format {found}; upgrade kvorum")
         self.header = self._parsed(SegmentHeader, payload, PREAMBLE.size)
         self.checksum = b""
         """Known when `pages` is exhausted."""

@@ -11,24 +11,24 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from typing import NoReturn, TypeVar
 
-from kvorum import (
-    AsyncClient,
+from kvorum._archive.change_feed import ChangeFeed
+from kvorum._archive.errors import ArchiveError
+from kvorum._archive.lookup import time_text
+from kvorum._archive.merge import scratch_errors
+from kvorum._archive.objects import Archive, Show, show_nothing
+from kvorum._archive.segment_file import SegmentWriter
+from kvorum._archive.store import Store, StoreFull
+from kvorum._archive.tail import NewBase, Tail, append
+from kvorum._archive.upkeep import check_store, oldest_needed, replay_problem
+from kvorum._cluster.backup import BackupMethods
+from kvorum._errors import (
     Compacted,
     KvorumError,
     PermissionDenied,
     Unauthenticated,
     WrongCluster,
 )
-from kvorum._cluster.change_feed import ChangeFeed
-from kvorum_cli.archive.lookup import time_text
-from kvorum_cli.archive.merge import scratch_errors
-from kvorum_cli.archive.objects import Archive, Show, show_nothing
-from kvorum_cli.archive.segment_file import SegmentWriter
-from kvorum_cli.archive.store import Store, StoreFull
-from kvorum_cli.archive.tail import NewBase, Tail, append
-from kvorum_cli.archive.upkeep import check_store, oldest_needed, replay_problem
-from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.views.table import human_size
+from kvorum_proto.amounts import human_size
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
 
 T = TypeVar("T")
@@ -60,11 +60,11 @@ class _BaseBackoff:
 
     @contextmanager
     def attempt(self, problem: str) -> Iterator[None]:
-        """Raise `Stop` if the previous attempt was too recent."""
+        """Raise `ArchiveError` if the previous attempt was too recent."""
         overdue = time.monotonic() - self._ended - self._delay_seconds
         if overdue < 0:
             wait = f"waiting {self._delay_seconds:g} s between full backups"
-            raise Stop(Exit.REFUSED, f"{problem}; {wait}")
+            raise ArchiveError(f"{problem}; {wait}")
         doubled = min(UPKEEP_SECONDS, 2 * (self._delay_seconds or self._first_seconds))
         self._delay_seconds = 0 if overdue > UPKEEP_SECONDS else doubled
         try:
@@ -76,7 +76,9 @@ class _BaseBackoff:
 class Follower:
     """Appends segments. A second task saves bases and deletes expired objects."""
 
-    def __init__(self, client: AsyncClient, archive: Archive, tail: Tail, options: Options) -> None:
+    def __init__(
+        self, client: BackupMethods, archive: Archive, tail: Tail, options: Options
+    ) -> None:
         self._client = client
         self._feed = ChangeFeed(client)
         self._archive = archive
@@ -90,7 +92,7 @@ class Follower:
         self._is_tail_suspect = False
 
     @classmethod
-    async def connect(cls, client: AsyncClient, store: Store, options: Options) -> "Follower":
+    async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Follower":
         """Check the cluster and the store. Errors are not retried, because they may be typos."""
         archive = Archive(store, (await ChangeFeed(client).connect()).hex())
         follower = cls(client, archive, await _in_thread(lambda: Tail.read(archive)), options)
@@ -119,11 +121,11 @@ class Follower:
                 pause = started + interval - time.monotonic()
             except WrongCluster:
                 raise
-            except (KvorumError, Stop) as error:
+            except KvorumError as error:
                 self._enter("retrying", f"{error}; retrying")
                 # While a store rejects writes, each attempt reads the growing backlog again.
                 backoff = max(interval, time.monotonic() - started)
-                is_lasting = isinstance(error, Stop | Unauthenticated | PermissionDenied)
+                is_lasting = isinstance(error, ArchiveError | Unauthenticated | PermissionDenied)
                 pause = backoff if is_lasting else min(interval, RETRY_SECONDS)
             await asyncio.sleep(pause)
 
@@ -201,7 +203,7 @@ class Follower:
                 base.file.CopyFrom(added)
                 try:
                     await _in_thread(lambda: archive.verify(base, show))
-                except Stop:
+                except ArchiveError:
                     await _in_thread(lambda: archive.delete(added.name))
                     raise
         size = human_size(saved.size_bytes)
@@ -215,7 +217,7 @@ class Follower:
             for task in (self.expire, self._renew_base_if_due):
                 try:
                     await task()
-                except (KvorumError, Stop) as error:
+                except KvorumError as error:
                     self._options.report("warning", f"{error}; retrying later")
             await asyncio.sleep(min(UPKEEP_SECONDS, self._options.keep_seconds / 2))
 

@@ -4,10 +4,10 @@ import io
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from kvorum._cluster.change_feed import Cut
-from kvorum_cli.archive.objects import Archive, Segment, segment_name
-from kvorum_cli.archive.segment_file import SegmentWriter
-from kvorum_cli.archive.store import EXCLUSIVE_BYTES_MAX
+from kvorum._archive.change_feed import Cut
+from kvorum._archive.objects import Archive, Segment, segment_name
+from kvorum._archive.segment_file import SegmentWriter
+from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
 from kvorum_proto.wire.backup_file import checksum_of
 

@@ -5,11 +5,11 @@ import io
 import secrets
 from collections.abc import Iterable, Sequence
 
-from kvorum_cli.archive.lookup import Index
-from kvorum_cli.archive.merge import replayed_items
-from kvorum_cli.archive.objects import Archive
-from kvorum_cli.archive.store import Damaged, Store
-from kvorum_cli.exits import Exit, Stop
+from kvorum._archive.errors import ArchiveError
+from kvorum._archive.lookup import Index
+from kvorum._archive.merge import replayed_items
+from kvorum._archive.objects import Archive
+from kvorum._archive.store import Damaged, Store
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
 from kvorum_proto.wire.backup_file import ItemsBlock
 
@@ -21,8 +21,7 @@ def check_store(store: Store) -> None:
     is_overwritten = store.create(name, io.BytesIO(b"second"))
     store.delete(name)
     if is_overwritten:
-        raise Stop(
-            Exit.REFUSED,
+        raise ArchiveError(
             f"{store.location} ignores conditional writes (If-None-Match), so two followers could "
             "corrupt the archive; upgrade the store, or use a directory",
         )

@@ -8,18 +8,18 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
-from kvorum_cli.exits import Exit, Stop
+from kvorum._archive.errors import ArchiveError, ArchiveIOError
 from kvorum_proto.staged_file import staged_file, sync_directory
 
 EXCLUSIVE_BYTES_MAX = 4 << 20
 """A larger object needs a unique name, because a multipart upload is not conditional."""
 
 
-class StoreFailed(Stop):
+class StoreFailed(ArchiveIOError):
     """The store is unreachable or has rejected a request."""
 
     def __init__(self, location: str, reason: object) -> None:
-        super().__init__(Exit.INPUT_OUTPUT, f"cannot access {location}: {reason}")
+        super().__init__(f"cannot access {location}: {reason}")
 
 
 class StoreFull(StoreFailed):
@@ -29,11 +29,8 @@ class StoreFull(StoreFailed):
         super().__init__(location, "it is full; add space or shorten --keep")
 
 
-class Damaged(Stop):
+class Damaged(ArchiveError):
     """An object is missing, corrupt or not the expected one."""
-
-    def __init__(self, line: str) -> None:
-        super().__init__(Exit.REFUSED, line)
 
 
 class Store(Protocol):
