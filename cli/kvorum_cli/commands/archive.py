@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass
-from datetime import datetime
+from contextlib import suppress
+from dataclasses import asdict
 from itertools import pairwise
-from pathlib import Path
-from typing import BinaryIO
 
 import click
 
@@ -22,16 +17,14 @@ from kvorum import AsyncClient
 from kvorum._archive.change_feed import ChangeFeed
 from kvorum._archive.follower import Follower, Options
 from kvorum._archive.inspection import Report, inspect_archive
-from kvorum._archive.lookup import locate, open_archives, open_store, time_text
-from kvorum._archive.merge import Merge, scratch_errors
+from kvorum._archive.lookup import open_archives, open_store, time_text
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.signals import handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_proto.amounts import human_size
-from kvorum_proto.times import to_microseconds
-from kvorum_proto.user_files import expand_home, scratch_near
+from kvorum_proto.user_files import expand_home
 
 KEEP_SECONDS_MAX = 36_500 * 86_400
 
@@ -119,39 +112,6 @@ def unfollow() -> None:
         write_json({"following": False})
     else:
         write_line("the cluster no longer expects a continuous backup")
-
-
-@dataclass(frozen=True, slots=True)
-class ArchivedState:
-    """A backup `file` of `time`. `last_revision` is the highest in the whole archive."""
-
-    file: BinaryIO
-    time: str
-    last_revision: int
-
-
-@contextmanager
-def archived_state(
-    location: str, to: int | datetime | None, near: Path | None = None
-) -> Iterator[ArchivedState]:
-    """Yield the state at `to`, or the latest, in a temporary file beside `near`."""
-    if isinstance(to, int):
-        raise click.UsageError(f"with an archive, --to must be a time; write a Unix time as @{to}")
-    time_us = None if to is None else to_microseconds(to)
-    index, target = locate(location, time_us)
-    time_us, scratch = time_us or target.time_us, near and scratch_near(near)
-    with ExitStack() as kept:
-        # After a failed write, closing the file fails too.
-        with scratch_errors(scratch), ExitStack() as stack, progress_bar("reading") as show:
-            file = stack.enter_context(tempfile.TemporaryFile(dir=scratch))
-            merge = Merge(index.archive, target, time_us, scratch, show)
-            merge.write(file, lambda text: write_note(f"warning: {text}"))
-            kept.push(stack.pop_all())
-        file.seek(0)
-        if isinstance(file.raw, io.FileIO):
-            file.raw.name = f"{location} at {time_text(time_us)}"  # for error messages
-        last_revision = max(one.through for one in index.newest.groups)
-        yield ArchivedState(file, time_text(time_us), last_revision)
 
 
 def show_archive(location: str) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,7 +21,8 @@ from typing import Any
 import click
 
 from kvorum._archive.lookup import is_archive
-from kvorum_cli.commands.archive import archived_state, follow, show_archive, unfollow
+from kvorum._archive.state import archived_state
+from kvorum_cli.commands.archive import follow, show_archive, unfollow
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.commands.restore import Options, Restored, check_empty, restore_here, restore_one
@@ -48,7 +49,7 @@ from kvorum_cli.views.output import (
 )
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.amounts import human_size
-from kvorum_proto.user_files import STANDARD_STREAM, seekable
+from kvorum_proto.user_files import STANDARD_STREAM, scratch_near, seekable
 from kvorum_proto.wire.backup_file import (
     FORMAT,
     BackupContents,
@@ -444,13 +445,26 @@ def _from_archive(
             "that fencing tokens keep increasing"
         )
     check_empty(data)
-    with archived_state(location, point, data) as state:
+    if isinstance(point, int):
+        raise click.UsageError(
+            f"with an archive, --to must be a time; write a Unix time as @{point}"
+        )
+
+    def warn(text: str) -> None:
+        write_note(f"warning: {text}")
+
+    with ExitStack() as stack:
+        with progress_bar("reading") as show:
+            state = stack.enter_context(
+                archived_state(location, point, warn, scratch_near(data), show)
+            )
         if options.revision_min is not None and options.revision_min <= state.last_revision:
             raise click.UsageError(
                 f"--revision-min would reuse fencing tokens, because the archive reaches revision "
                 f"{state.last_revision}; give the output of 'date +%s%6N'"
             )
-        yield replace(options, stream=state.file, revision_above=state.last_revision), state.time
+        options = replace(options, stream=state.file, revision_above=state.last_revision)
+        yield options, state.time.isoformat()
 
 
 # --- Formatting and progress ---

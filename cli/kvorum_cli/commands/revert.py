@@ -17,7 +17,7 @@ import click
 
 from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
 from kvorum._archive.lookup import is_archive
-from kvorum_cli.commands.archive import archived_state
+from kvorum._archive.state import archived_state
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
@@ -126,9 +126,9 @@ def _backup_file(
     points = (to is not None) + (before is not None)
     if source is not None and is_archive(source):
         # The latest state of an archive usually contains the mistake.
-        if to is None or before is not None:
+        if not isinstance(to, datetime) or before is not None:
             raise click.UsageError("with an archive, give --to with a time before the mistake")
-        with archived_state(source, to) as state:
+        with archived_state(source, to, lambda text: write_note(f"warning: {text}")) as state:
             yield state.file
     elif points + (source is not None) != 1:
         hint = f"; {source} is not an archive" if source else ""

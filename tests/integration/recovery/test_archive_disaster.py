@@ -18,7 +18,7 @@ import pytest
 from kvorum import KvorumError, PermissionDenied
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import locate, time_text
-from kvorum_cli.commands.archive import archived_state
+from kvorum._archive.state import archived_state
 from kvorum_proto.times import from_microseconds
 from tests.integration.recovery.test_archive import contents, now_us
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, NodeProcess, run_program
@@ -193,7 +193,7 @@ async def test_restores_have_all_acknowledged_transfers(store, tmp_path):
     times = [chance.randrange(first, last) for _ in range(TIMES // 2)]
     times += [chance.choice(ends) - chance.choice((0, 1000, 5000)) for _ in range(TIMES // 2)]
     for number, time_us in enumerate(times):
-        with archived_state(archive, from_microseconds(time_us)) as state:
+        with archived_state(archive, from_microseconds(time_us), print) as state:
             bank.check(contents(state.file)[1], time_us)
         if number < CLUSTERS:
             await check_cluster(tmp_path / f"new{number}", archive, bank, time_us, token)

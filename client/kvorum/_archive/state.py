@@ -1,0 +1,56 @@
+"""Turn one time of an archive into a temporary backup file."""
+
+import io
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import BinaryIO
+
+from kvorum._archive.lookup import locate
+from kvorum._archive.merge import Merge, scratch_errors
+from kvorum._archive.objects import Show, show_nothing
+from kvorum_proto.times import from_microseconds, to_microseconds
+
+
+@dataclass(frozen=True, slots=True)
+class ArchivedState:
+    """A backup `file` of `time`."""
+
+    file: BinaryIO
+    time: datetime
+    source: str
+    """The location of the cluster's folder."""
+    cluster: str
+    """The cluster's id in hexadecimal."""
+    last_revision: int
+    """The highest revision in the whole archive."""
+
+
+@contextmanager
+def archived_state(
+    location: str,
+    to: datetime | None,
+    warn: Callable[[str], None],
+    scratch: Path | None = None,
+    show: Show = show_nothing,
+) -> Iterator[ArchivedState]:
+    """Yield the state at `to`, or the latest, in a temporary file in `scratch`."""
+    time_us = None if to is None else to_microseconds(to)
+    index, target = locate(location, time_us)
+    time_us = time_us or target.time_us
+    archive = index.archive
+    with ExitStack() as kept:
+        # After a failed write, closing the file fails too.
+        with scratch_errors(scratch), ExitStack() as stack:
+            file = stack.enter_context(tempfile.TemporaryFile(dir=scratch))
+            Merge(archive, target, time_us, scratch, show).write(file, warn)
+            kept.push(stack.pop_all())
+        file.seek(0)
+        time = from_microseconds(time_us)
+        if isinstance(file.raw, io.FileIO):
+            file.raw.name = f"{location} at {time.isoformat()}"  # for error messages
+        last_revision = max(group.through for group in index.newest.groups)
+        yield ArchivedState(file, time, archive.location, archive.cluster, last_revision)
