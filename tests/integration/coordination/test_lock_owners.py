@@ -185,8 +185,11 @@ def test_exit_stack_releases_a_pushed_lock(blocking):
 
 def test_interrupted_reentry_keeps_exactly_the_outer_hold(blocking):
     lock = blocking.lock("interrupted", reentrant=True)
+    reenter = lock(lambda: None)
     with lock:
-        for location in each_interrupt(lock(lambda: None)):
+        # An interrupted attempt stays in its context until it is garbage collected. In one context,
+        # each attempt would add interruption points, and the loop might never reach the last.
+        for location in each_interrupt(lambda: contextvars.copy_context().run(reenter)):
             assert lock.owned, location
     assert not lock.locked()
 
