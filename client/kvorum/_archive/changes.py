@@ -2,12 +2,13 @@
 
 import sqlite3
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from kvorum._archive.leases import Leases, decode_lease
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
-from kvorum_proto.wire.backup_file import BackupLease, encode_item, encode_lease
+from kvorum_proto.wire.backup_file import encode_item
 
 Record = tuple[bytes, int, bytes]
 """A key, its lease, and the encoded item. The item is empty if the key was deleted."""
@@ -17,8 +18,6 @@ PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -32000;
 CREATE TABLE changes (id INTEGER PRIMARY KEY, part, key, lease, start, size, txn);
 CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
-CREATE TABLE leases (part, id, record, PRIMARY KEY (part, id)) WITHOUT ROWID;
-CREATE TABLE used (part, id, PRIMARY KEY (part, id)) WITHOUT ROWID;
 """
 
 # A late change was applied after the time. Its unit is its transaction, or else its revision.
@@ -50,6 +49,7 @@ class Changes:
         self._items = tempfile.TemporaryFile(dir=scratch)  # noqa: SIM115 - see `close`
         self._db = sqlite3.connect("")
         self._db.executescript(SCHEMA)
+        self.leases = Leases(self._db)
 
     def close(self) -> None:
         """Delete the temporary files."""
@@ -59,9 +59,8 @@ class Changes:
     def add(self, group: int, page: ChangePage) -> None:
         """Add the next changes of `group`."""
         # A client may reuse the id of a lease that has ended.
-        action = "IGNORE" if group in self._late_groups else "REPLACE"
-        leases = ((group, *lease) for lease in page.leases.items())
-        self._db.executemany(f"INSERT OR {action} INTO leases VALUES (?, ?, ?)", leases)
+        leases = map(decode_lease, page.leases.values())
+        self.leases.describe(group, leases, replace=group not in self._late_groups)
         bounds, start, rows = self._groups[group - 1], self._items.tell(), []
         floor, through = bounds.floor, bounds.through
         for change in page.changes:
@@ -69,6 +68,8 @@ class Changes:
             key, revision, lease = item.key, item.mod_revision, item.lease
             if revision > through:
                 break
+            if lease:
+                self.leases.add_version(key, revision, lease)
             if item.version:
                 numbers = item.create_revision, revision, item.version, lease
                 size = self._items.write(encode_item(key, item.value, *numbers))
@@ -103,18 +104,3 @@ class Changes:
         for key, lease, start, size, _ in self._db.execute(f"{query} ORDER BY key", (group,)):
             self._items.seek(start)
             yield key, lease, self._items.read(size)
-
-    def add_base_leases(self, group: int, leases: Iterable[BackupLease]) -> None:
-        """Add leases, unless a segment has described them."""
-        rows = ((group, one.lease, encode_lease(*one)) for one in leases)
-        self._db.executemany("INSERT OR IGNORE INTO leases VALUES (?, ?, ?)", rows)
-
-    def use_lease(self, group: int, lease: int) -> None:
-        """Note that a restored key has this lease."""
-        self._db.execute("INSERT OR IGNORE INTO used VALUES (?, ?)", (group, lease))
-
-    def used_leases(self, group: int) -> Iterator[bytes]:
-        """Yield the encoded leases in id order. One that had ended when it was read expires."""
-        query = "SELECT id, record FROM used LEFT JOIN leases USING (part, id) WHERE part = ?"
-        for lease, record in self._db.execute(f"{query} ORDER BY id", (group,)):
-            yield record or encode_lease(lease, 1, True, False, 0)

@@ -11,6 +11,7 @@ from typing import BinaryIO
 
 from kvorum._archive.changes import Changes, Record
 from kvorum._archive.errors import ArchiveIOError
+from kvorum._archive.leases import Leases
 from kvorum._archive.objects import Archive, Show, show_nothing
 from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
@@ -24,6 +25,9 @@ from kvorum_proto.wire.backup_file import (
 )
 
 BLOCK_BYTES = 1 << 20
+
+Blocks = list[tuple[int, int]]
+"""The number of items and of bytes in each block."""
 
 
 class _DamagedBase(Damaged):
@@ -41,12 +45,12 @@ class Merge:
     show: Show = show_nothing
 
     def write(self, file: BinaryIO, warn: Callable[[str], None]) -> None:
-        """Write the backup. If the base is damaged, `warn` and start from an earlier one."""
+        """Write the backup. `warn` reports unknown leases, and the use of an earlier base."""
         base = self.target.base
         while True:
             try:
                 with scratch_errors(self.scratch):
-                    self._write(base, BackupWriter(file.write))
+                    self._write(base, BackupWriter(file.write), warn)
                     return file.flush()
             except _DamagedBase as damage:
                 before = self.archive.first_readable([base.first_segment - 1])
@@ -56,22 +60,31 @@ class Merge:
                 base = before.header.base
                 file.truncate(file.seek(0))
 
-    def _write(self, base: ArchiveBase, writer: BackupWriter) -> None:
+    def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:
         is_end = self.time_us == self.target.time_us
         bounds = [
             SegmentGroup(floor=one.start if is_end else one.floor, cut=one.cut, through=one.through)
             for one in self.target.groups
         ]
-        with closing(Changes(bounds, self.time_us, self.scratch)) as changes:
+        with (
+            closing(Changes(bounds, self.time_us, self.scratch)) as changes,
+            tempfile.TemporaryFile(dir=self.scratch) as spool,
+        ):
             catalogs, previous = self._collect(base, changes)
+            # A partition's leases precede its items, but only the items of all partitions show
+            # which leases it needs.
+            groups = []
             try:
                 with self.archive.base(base) as reader:
                     writer.begin(self._header(reader.header, catalogs))
                     for saved, records in _groups(reader, changes, base, self.show):
-                        writer.group(self._position(saved, previous))
-                        self._write_group(writer, saved.group, records, changes)
+                        blocks = _spool(saved.group, records, changes.leases, spool)
+                        groups.append((self._position(saved, previous), blocks))
             except Damaged as damage:
                 raise _DamagedBase(str(damage)) from None
+            for warning in changes.leases.finish(saved.group for saved, _ in groups):
+                warn(warning)
+            self._write_groups(writer, groups, changes.leases, spool)
         writer.finish()
 
     def _collect(
@@ -116,25 +129,34 @@ class Merge:
         saved.revision = end.through
         return saved
 
-    def _write_group(
-        self, writer: BackupWriter, group: int, records: Iterable[Record], changes: Changes
+    def _write_groups(
+        self,
+        writer: BackupWriter,
+        groups: Iterable[tuple[BackupGroup, Blocks]],
+        leases: Leases,
+        spool: BinaryIO,
     ) -> None:
-        def items() -> Iterator[bytes]:
-            for _, lease, item in records:
-                if lease:
-                    changes.use_lease(group, lease)
-                yield item
-
-        # The leases precede the items, but only the items show which leases still exist.
-        with tempfile.TemporaryFile(dir=self.scratch) as spool:
-            blocks = [(count, spool.write(payload)) for count, payload in _blocks(items())]
-            for count, payload in _blocks(changes.used_leases(group)):
+        total = spool.tell()
+        spool.seek(0)
+        for saved, blocks in groups:
+            writer.group(saved)
+            for count, payload in _blocks(leases.encoded(saved.group)):
                 writer.leases(count, payload)
-            total = spool.tell()
-            spool.seek(0)
             for count, size in blocks:
                 writer.items(count, spool.read(size))
-                self.show(f"partition {group}", spool.tell(), total)
+                self.show(f"partition {saved.group}", spool.tell(), total)
+
+
+def _spool(group: int, records: Iterable[Record], leases: Leases, spool: BinaryIO) -> Blocks:
+    """Append the items of `records` to `spool`, and note their leases."""
+
+    def items() -> Iterator[bytes]:
+        for key, lease, item in records:
+            if lease:
+                leases.use(group, lease, key)
+            yield item
+
+    return [(count, spool.write(payload)) for count, payload in _blocks(items())]
 
 
 def replayed_items(
@@ -167,9 +189,12 @@ def _groups(
     def records(group: int, blocks: Iterable[object]) -> Iterator[Record]:
         for block in blocks:
             if isinstance(block, LeasesBlock):
-                changes.add_base_leases(group, block.leases())
+                changes.leases.describe(group, block.leases(), replace=False)
             elif isinstance(block, ItemsBlock):
-                yield from ((one.key, one.lease, encode_item(*one)) for one in block.items())
+                for item in block.items():
+                    if item.lease:
+                        changes.leases.add_version(item.key, item.mod_revision, item.lease)
+                    yield item.key, item.lease, encode_item(*item)
             show("full backup", reader.offset, base.file.size_bytes)
 
     for group, blocks in groupby(reader.blocks(), lambda _: reader.counts[-1].group):
