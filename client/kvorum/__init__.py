@@ -52,7 +52,6 @@ from kvorum._errors import (
 from kvorum._io.channel import Transport
 from kvorum._io.connector import TLS
 from kvorum._kv.fence import Fence
-from kvorum._kv.history import BulkChange
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import BlockingLease, Lease
 from kvorum._kv.watch import BlockingWatch, Watch
@@ -85,7 +84,6 @@ from kvorum._recipes.queue import BlockingJob, BlockingQueue, Job, Queue
 from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
 from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
 from kvorum._recipes.view import BlockingView, View
-from kvorum._transactions.revert_plan import Revert, RevertStep
 from kvorum._transactions.transactions import BlockingTransaction, Transaction
 from kvorum._typed.client import BlockingTypedClient, TypedClient
 from kvorum._typed.transaction import BlockingTypedTransaction, TypedTransaction
@@ -131,6 +129,8 @@ from kvorum._types import (
     TxnResult,
     User,
 )
+from kvorum._undo.history import BulkChange
+from kvorum._undo.plan import Revert, RevertStep
 from kvorum._version import __version__
 
 __all__ = [

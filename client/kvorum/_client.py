@@ -41,10 +41,11 @@ from kvorum._kv.browsing import BrowsingMethods
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
 from kvorum._operations import as_seconds
-from kvorum._transactions.revert import RevertMethods
 from kvorum._typed.client import TypedBase, TypedClient
 from kvorum._typed.values import Codec
 from kvorum._types import Bytes, Duration
+from kvorum._undo.history_methods import HistoryMethods
+from kvorum._undo.revert import RevertMethods
 from kvorum_proto.net.endpoints import Endpoint
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.stray_characters import stray_character_warning, variable_warnings
@@ -88,6 +89,7 @@ class AsyncClient(
     RevertMethods,
     LeaseMethods,
     BrowsingMethods,
+    HistoryMethods,
     BackupMethods,
     ClusterMethods,
     PartitionMethods,

@@ -34,7 +34,7 @@ PAGES = {
         "(?i)_recipes|lease|fence|:Lock|Event|Participant",
     ),
     "client": ("Clients", "_client|_version|:(Client|TLS|Balancing|Transport|Duration|DEFAULT_)"),
-    "keys": ("Keys", "_kv|Result$|:(Item|KeyDict|LevelEntry)$"),
+    "keys": ("Keys", "_kv|_undo.history|Result$|:(Item|KeyDict|LevelEntry)$"),
     "administration": ("Administration", ""),
 }
 """Each page's title and pattern. A definition is on the first page that matches `module:name`."""

@@ -30,7 +30,7 @@ from kvorum import (
     Unavailable,
     fault_tolerance_of,
 )
-from kvorum._cluster.undo_reach import undo_since
+from kvorum._undo.reach import undo_since
 from kvorum_cli.commands.member import await_change, remaining_to_converge, wait_option
 from kvorum_cli.exits import Exit, Stop, unreachable_hint
 from kvorum_cli.settings import (

@@ -9,15 +9,15 @@ from itertools import count, islice
 from typing import NamedTuple
 
 from kvorum import AsyncClient, Event, InvalidRequest, Item
-from kvorum._kv.history import Bulk, Change, Selection, as_event, folded, signature_of, writes
 from kvorum._kv.timeline import Timeline, key_or_prefix
-from kvorum._transactions.revert import READ_KEYS_MAX
-from kvorum._transactions.revert_plan import (
+from kvorum._undo.history import Bulk, Change, Selection, as_event, folded, signature_of, writes
+from kvorum._undo.plan import (
     BATCH_BYTES_MAX,
     BATCH_KEYS_MAX,
     ROW_OVERHEAD_BYTES,
     Row,
 )
+from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum_server.gateway.key_browser import PREVIEW_BYTES, READ_SECONDS, ROWS_MAX, encode, preview
 from kvorum_server.gateway.overview import Json
 

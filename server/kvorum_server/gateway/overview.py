@@ -21,7 +21,7 @@ from kvorum import (
     problems_of,
 )
 from kvorum._cluster.problems import archive_lag, groups_without_quorum
-from kvorum._cluster.undo_reach import undo_since
+from kvorum._undo.reach import undo_since
 
 CATALOG_GROUP = 0
 STATUS_SECONDS = 1.0

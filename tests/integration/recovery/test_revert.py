@@ -24,8 +24,10 @@ from kvorum import (
     SeveralPartitions,
 )
 from kvorum._kv import timeline
-from kvorum._transactions import revert_plan, revert_selection, snapshots
-from kvorum._transactions.revert import READ_KEYS_MAX
+from kvorum._undo import plan as revert_plan
+from kvorum._undo import selection as revert_selection
+from kvorum._undo import snapshots
+from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum_cli.commands.revert import PREVIEW_KEYS_MAX
 from kvorum_cli.main import run
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
@@ -71,6 +73,17 @@ async def filled(kv, prefix, count):
     written = {b"%s%04d" % (prefix, number): b"%d" % number for number in range(count)}
     await kv.put_many(written)
     return written
+
+
+async def test_plan_pickled_with_the_module_names_of_0_5_is_applied(kv):
+    good = await kv.put("pickled", "good")
+    await kv.delete("pickled")
+    plan = await kv.revert("pickled", to=good.revision, dry_run=True)
+    pickled = pickle.dumps(plan, protocol=0)
+    released = pickled.replace(b"kvorum._undo.plan", b"kvorum._transactions.revert_plan")
+    assert released != pickled
+    await kv.apply_revert(pickle.loads(released))
+    assert (await kv.get("pickled")).value == b"good"
 
 
 async def test_history_of_prefix_merges_partitions_by_time(kv):

@@ -6,13 +6,14 @@ from datetime import timedelta
 import pytest
 
 from kvorum import InvalidRequest, SeveralPartitions
-from kvorum._kv.history import BULK_KEYS_MIN
+from kvorum._undo.history import BULK_KEYS_MIN
+from kvorum._undo.history_methods import HistoryMethods
 from kvorum_server.gateway.history_browser import ChangedKeys, read_folded
 from tests.simulator.scenarios.process_cluster import run_client
 
 
 def test_history_bounds_are_inclusive_and_apply_before_the_limit():
-    async def program(kv):
+    async def program(kv: HistoryMethods):
         async def keys(**options):
             return b"".join(one.key for one in await kv.history(prefix="", **options))
 

@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from kvorum import DeleteRange, FutureRevision, SeveralPartitions
-from kvorum._transactions import revert_review, revert_target
+from kvorum._undo import review as revert_review
+from kvorum._undo import target as revert_target
 from kvorum_cli.commands.kv import _delete_range
 from kvorum_cli.commands.undo_hint import UndoHint
 from tests.simulator.scenarios.process_cluster import run_client

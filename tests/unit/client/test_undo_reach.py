@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum._cluster.undo_reach import undo_since
+from kvorum._undo.reach import undo_since
 from tests.unit.cli.test_cli_table import DATA, NODE
 
 

@@ -26,12 +26,13 @@ FUNCTION_LINES_MAX = 60
 ENTRY_POINTS = {
     "kvorum",
     "kvorum.__main__",
+    "kvorum._transactions.revert_plan",
     "kvorum.limits",
     "kvorum_cli.main",
     "kvorum_server.__main__",
     "kvorum_server.storage.memory",
 }
-"""Modules imported or run externally: by users, console scripts or the simulator."""
+"""Modules imported or run externally: by users, console scripts, old pickles or the simulator."""
 
 RUN_AS_A_PROCESS = {"kvorum_server.__main__"}
 """Modules whose tests run them as a process instead of importing them."""

@@ -19,13 +19,13 @@ from kvorum._io.caller import partly_applied
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline
-from kvorum._transactions.revert_plan import Revert, Row, differences, read_backup
-from kvorum._transactions.revert_review import review
-from kvorum._transactions.revert_selection import Selection
-from kvorum._transactions.revert_target import point_of, preceding, reject_unix_time
-from kvorum._transactions.snapshots import past, present
 from kvorum._transactions.transactions import Transaction
 from kvorum._types import Bytes, Duration, Item, Time
+from kvorum._undo.plan import Revert, Row, differences, read_backup
+from kvorum._undo.review import review
+from kvorum._undo.selection import Selection
+from kvorum._undo.snapshots import past, present
+from kvorum._undo.target import point_of, preceding, reject_unix_time
 
 READ_KEYS_MAX = 64
 """The keys that are read at a time after a conflict. Their values may be large."""

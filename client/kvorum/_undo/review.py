@@ -8,11 +8,11 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from kvorum._errors import Compacted
-from kvorum._kv.history import author_label
 from kvorum._kv.timeline import Timeline
-from kvorum._transactions.revert_plan import Revert
-from kvorum._transactions.revert_selection import Selection
-from kvorum._transactions.revert_target import LOOKBACK_US, changes_between, time_of
+from kvorum._undo.history import author_label
+from kvorum._undo.plan import Revert
+from kvorum._undo.selection import Selection
+from kvorum._undo.target import LOOKBACK_US, changes_between, time_of
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.levels import UNDO_HISTORY_LEVEL
 from kvorum_proto.times import from_microseconds, to_microseconds

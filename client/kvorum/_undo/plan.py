@@ -1,0 +1,295 @@
+"""Compare the current keys with an earlier state, and store the difference in a temporary file."""
+
+import asyncio
+import heapq
+import marshal
+import os
+import tempfile
+import weakref
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable, Iterator
+from datetime import datetime
+from typing import Any, BinaryIO, Literal, NamedTuple, TypeAlias
+
+from kvorum._core.routing import RoutingTable
+from kvorum._errors import InvalidRequest, KeyNotFound
+from kvorum._io.caller import Caller
+from kvorum._operations import REQUEST_BYTES_MAX
+from kvorum._types import Item
+from kvorum._undo.selection import Selection
+from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.times import from_microseconds
+from kvorum_proto.wire.backup_file import BackupError, BackupReader, ItemsBlock, omission_note
+from kvorum_proto.wire.tokens import partition_of
+
+Action: TypeAlias = Literal["restore", "change", "delete", "skip"]
+Row: TypeAlias = tuple[Action, bytes, bytes | None, int]
+"""An action, its key, the value to write, and the key's revision at the preview (0 if absent)."""
+Difference: TypeAlias = tuple[Action, bytes, bytes | None, Item | None]
+"""A `Row` with the current item in place of its revision."""
+
+BATCH_KEYS_MAX = 500
+"""Per partition. Each key is read and written, and ``transaction_keys_max`` defaults to 1000."""
+BATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
+ROW_OVERHEAD_BYTES = 40
+
+
+class Spool:
+    """Lists of plain values in a temporary file, which is deleted with this object."""
+
+    def __init__(self, content: bytes = b"") -> None:
+        self._file = tempfile.TemporaryFile()  # noqa: SIM115 - closed by the finalizer
+        weakref.finalize(self, self._file.close)
+        self._file.write(content)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        self._file.seek(0)
+        return Spool, (self._file.read(),)
+
+    def add(self, rows: list[Any]) -> tuple[int, int]:
+        """Store `rows`, and return their location."""
+        return self._file.seek(0, os.SEEK_END), self._file.write(marshal.dumps(rows))
+
+    def read(self, locations: Iterable[tuple[int, int]]) -> Iterator[Any]:
+        for offset, size in locations:
+            self._file.seek(offset)
+            yield from marshal.loads(self._file.read(size))
+
+
+class RevertStep(NamedTuple):
+    """The action of a revert for one key.
+
+    Returned by `Revert.steps`; users do not construct it.
+
+    Attributes:
+        action: `"restore"` for a key that was deleted, `"change"` for one whose value differs or
+            that got a lease, `"delete"` for one that did not exist, or `"skip"` for one that had a
+            lease or is new and has one.
+        key: The key.
+        value: The value to write, or None.
+    """
+
+    action: Action
+    key: bytes
+    value: bytes | None
+
+
+class Revert:
+    """The writes that return keys to an earlier state.
+
+    Returned by `AsyncClient.revert`; users do not construct it. The writes are stored in a
+    temporary file, not in memory.
+
+    Attributes:
+        restored: The number of deleted keys to restore.
+        changed: The number of keys whose value is changed back.
+        deleted: The number of keys to delete.
+        skipped: The number of keys that differ, but are left to their lease.
+        time: The time of the earlier state, or None for a revision.
+        revision: The revision of the earlier state, or None for a time or a backup.
+        target: The earlier state as text. A preview includes the time of a revision.
+        authors: In a preview, the last author of each key to write. Above 500 keys, only some.
+        warnings: Messages about a doubtful target, pattern or backup.
+        conflicts: The keys that were not written because they changed after the preview.
+    """
+
+    def __init__(self, caller: Caller, point: int | datetime) -> None:
+        self.restored = self.changed = self.deleted = self.skipped = 0
+        self.time = point if isinstance(point, datetime) else None
+        self.revision = point if isinstance(point, int) else None
+        self.target = self.time.isoformat() if self.time else f"revision {point}"
+        self.authors: dict[bytes, str] = {}
+        self.conflicts: tuple[bytes, ...] = ()
+        self.warnings: tuple[str, ...] = ()
+        self._scope = caller.dispatcher.cluster_id, caller.name_prefix
+        self._spool = Spool()
+        self._batches: list[tuple[int, int]] = []
+        self._skips: list[tuple[int, int]] = []
+        self._replaced: dict[bytes, tuple[int, int]] | None = None
+
+    def __repr__(self) -> str:
+        return (
+            f"<Revert restored={self.restored} changed={self.changed} deleted={self.deleted} "
+            f"skipped={self.skipped}>"
+        )
+
+    @property
+    def writes(self) -> int:
+        """The number of keys to restore, change or delete."""
+        return self.restored + self.changed + self.deleted
+
+    @property
+    def atomic(self) -> bool:
+        """Whether the writes fit in one transaction: 500 keys and 2 MiB in each partition."""
+        return len(self._batches) <= 1
+
+    def steps(self) -> Iterator[RevertStep]:
+        """Iterate over the keys that differ.
+
+        Returns:
+            The writes in key order, and then the skipped keys.
+
+        Example::
+
+            before = await kv.put("color", "red")
+            await kv.delete("color")
+            plan = await kv.revert("color", to=before.revision, dry_run=True)
+            assert list(plan.steps()) == [("restore", b"color", b"red")]
+        """
+        return (RevertStep(*row[:3]) for row in self._spool.read(self._batches + self._skips))
+
+    def replaced(self, step: RevertStep) -> bytes | None:
+        """Return the value that a step overwrites or deletes.
+
+        Args:
+            step: One of `steps`.
+
+        Returns:
+            The value at the preview, or None if the key is restored or skipped.
+
+        Raises:
+            InvalidRequest: `revert` was called without `diff`.
+
+        Example::
+
+            await kv.put("color", "red")
+            wrong = await kv.put("color", "blue")
+            plan = await kv.revert("color", before=wrong.revision, diff=True)
+            assert [plan.replaced(step) for step in plan.steps()] == [b"blue"]
+        """
+        if self._replaced is None:
+            raise InvalidRequest("the replaced values were not kept; call revert with diff=True")
+        location = self._replaced.get(step.key)
+        return next(self._spool.read([location])) if location else None
+
+    async def _fill(self, rows: AsyncIterator[Difference], table: RoutingTable, diff: bool) -> None:
+        """Store `rows` in batches that each fit in a transaction."""
+        self._replaced = {} if diff else None
+        batch: list[Row] = []
+        skips: list[Row] = []
+        keys, sizes, actions = Counter[int](), Counter[int](), Counter[Action]()
+        async for action, key, value, current in rows:
+            row = action, key, value, current.mod_revision if current else 0
+            if current and self._replaced is not None:
+                self._replaced[key] = self._spool.add([current.value])
+            actions[action] += 1
+            if action == "skip":
+                skips.append(row)
+                if len(skips) == BATCH_KEYS_MAX:
+                    self._skips.append(self._spool.add(skips))
+                    skips = []
+                continue
+            group = table.group_of(key)
+            size = 2 * (len(self._scope[1]) + len(key)) + len(value or b"") + ROW_OVERHEAD_BYTES
+            if batch and (keys[group] == BATCH_KEYS_MAX or sizes[group] + size > BATCH_BYTES_MAX):
+                self._batches.append(self._spool.add(batch))
+                batch, keys, sizes = [], Counter(), Counter()
+            batch.append(row)
+            keys[group] += 1
+            sizes[group] += size
+        self._skips.append(self._spool.add(skips))
+        if batch:
+            self._batches.append(self._spool.add(batch))
+        self.restored, self.changed = actions["restore"], actions["change"]
+        self.deleted, self.skipped = actions["delete"], actions["skip"]
+
+
+async def differences(
+    wanted: AsyncIterator[Item], current: AsyncIterator[Item], selection: Selection
+) -> AsyncIterator[Difference]:
+    """Yield the selected rows that turn `current` into `wanted`. Both are in key order."""
+    old, new = await anext(wanted, None), await anext(current, None)
+    row: Difference | None
+    while old or new:
+        for item in filter(None, (old, new)):
+            selection.observe(item.key)
+        if old and (not new or old.key < new.key):
+            row, lease = ("restore", old.key, old.value, None), old.lease
+            old = await anext(wanted, None)
+        elif new and (not old or new.key < old.key):
+            row, lease = ("delete", new.key, None, new), new.lease
+            new = await anext(current, None)
+        elif old and new:
+            differs = old.value != new.value or bool(old.lease) != bool(new.lease)
+            row, lease = ("change", new.key, old.value, new) if differs else None, old.lease
+            old, new = await anext(wanted, None), await anext(current, None)
+        if row and row[0] in selection.actions and row[1] in selection:
+            yield ("skip", row[1], None, None) if lease else row
+
+
+class BackupState:
+    """The selected items of a backup. `empty_groups` are its partitions without any key."""
+
+    def __init__(
+        self, header: BackupHeader, empty_groups: set[int], items: AsyncIterator[Item]
+    ) -> None:
+        self.time = from_microseconds(header.created_ms * 1000)
+        self._header = header
+        self._is_marked = header.HasField("omitted")
+        self._doubtful = set(header.omitted.groups) if self._is_marked else empty_groups
+        self._items = items
+        self._keys = Counter[int]()
+        """The current keys of each doubtful partition."""
+
+    async def differences(
+        self, current: AsyncIterator[Item], selection: Selection, namespace: bytes
+    ) -> AsyncIterator[Difference]:
+        """Yield the rows that turn `current` into this state, except in omitted partitions."""
+        async for row in differences(self._items, current, selection):
+            if self._doubtful and row[0] == "delete":
+                group = partition_of(namespace + row[1], self._header.partitions) + 1
+                if group in self._doubtful:
+                    self._keys[group] += 1
+                    if self._is_marked:
+                        continue
+            yield row
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the warnings for the rows that `differences` has seen."""
+        if note := omission_note(self._header):
+            yield (
+                f"the backup was {note}, whose keys are not reverted "
+                f"({self._keys.total()} of the selected keys)"
+            )
+            return
+        for group, count in sorted(self._keys.items()):
+            yield (
+                f"partition {group} is empty in the backup, so the revert deletes {count} of its "
+                "keys; if the backup was saved with --without, use another one"
+            )
+
+
+async def read_backup(file: BinaryIO, selection: Selection, namespace: bytes) -> BackupState:
+    """Verify the whole backup, and return the state of the selected keys."""
+    name = str(getattr(file, "name", "the backup"))
+    stem, spool = namespace + selection.stem, Spool()
+    groups: list[list[tuple[int, int]]] = []
+    try:
+        reader = BackupReader(file, name)
+        for block in reader.blocks():
+            if isinstance(block, BackupGroup):
+                groups.append([])
+            elif isinstance(block, ItemsBlock):
+                rows = [
+                    (item.key[len(namespace) :], *item[1:])
+                    for item in block.items()
+                    if item.key.startswith(stem)
+                ]
+                for row in rows:
+                    selection.observe(row[0])
+                if rows := [row for row in rows if row[0] in selection]:
+                    groups[-1].append(spool.add(rows))
+            await asyncio.sleep(0)
+    except BackupError as error:
+        raise InvalidRequest(str(error)) from None
+    if not any(groups):
+        if note := omission_note(reader.header):
+            name += f", which was {note},"
+        raise KeyNotFound(f"{name} contains no key {selection}; check the file and the key")
+
+    async def items() -> AsyncIterator[Item]:
+        for row in heapq.merge(*map(spool.read, groups)):
+            yield Item(*row)
+
+    empty_groups = {count.group for count in reader.counts if not count.items}
+    return BackupState(reader.header, empty_groups, items())
