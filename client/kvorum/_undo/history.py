@@ -5,12 +5,13 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from os.path import commonprefix
+from typing import NamedTuple
 
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._types import Event, Time
+from kvorum._undo.range_deletes import RANGE_SIGNATURE, RangeDelete, common_prefix, may_be_step
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.kv_pb2 import WatchEvent
 from kvorum_proto.times import from_microseconds, to_microseconds
@@ -20,9 +21,19 @@ BULK_GAP_US_MAX = 500_000
 """A longer pause ends a bulk change."""
 BULK_CHANGES_MAX = 100_000
 """A bulk change ends this many changes later, so that a steady load does not extend it forever."""
+RANGE_DELETES_MAX = 64
+"""The number of range deletes that a step is compared with."""
 
 Change = tuple[int, HistoryEvent]
 """A change with its group."""
+
+
+class Span(NamedTuple):
+    """An inclusive range of revisions in a group."""
+
+    group: int
+    first: int
+    last: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +172,7 @@ def _kind_of(write: list[HistoryEvent]) -> str:
     return kinds.pop() if len(kinds) == 1 else "change"
 
 
-def signature_of(group: int, write: list[HistoryEvent]) -> str:
+def _signature_of(group: int, write: list[HistoryEvent]) -> str:
     """Return a string that is equal for the revisions that may form one bulk change."""
     first, kind = write[0], _kind_of(write)
     if first.author.transaction:
@@ -169,8 +180,72 @@ def signature_of(group: int, write: list[HistoryEvent]) -> str:
     if kind == "change" or not first.time_us:
         return f"{group}.{first.item.mod_revision}"
     # Without auth, only the top-level directory distinguishes concurrent writers.
-    directory = first.item.key[: first.item.key.find(b"/", 1, 64) + 1] if kind == "put" else b""
+    directory = first.item.key[: first.item.key.find(b"/", 1, 64) + 1]
+    if first.author.expired:
+        directory = b""
     return f"{kind}.{first.author.user}.{first.author.expired:d}.{directory.hex()}"
+
+
+def is_part_of(signature: str, group: int, write: list[HistoryEvent]) -> bool:
+    """Return whether `write`, which is in the spans of a `Bulk`, belongs to that bulk change."""
+    if signature.startswith(RANGE_SIGNATURE):
+        return may_be_step(write)  # the spans contain nothing but the steps
+    if len(write) > 1 and may_be_step(write):
+        return False
+    return _signature_of(group, write) == signature
+
+
+class _SignedWrite(NamedTuple):
+    group: int
+    write: list[HistoryEvent]
+    signature: str
+
+
+async def _signed_writes(changes: AsyncIterator[Change]) -> AsyncIterator[_SignedWrite]:
+    """Yield each write with its signature. Each range delete has its own.
+
+    The writes are delayed, because a step with a single key is only recognized from the other
+    steps, which may be older.
+    """
+    ranges: deque[RangeDelete] = deque(maxlen=RANGE_DELETES_MAX)
+    delayed: deque[_SignedWrite] = deque()
+    delayed_changes = 0
+
+    def find_range(group: int, write: list[HistoryEvent]) -> RangeDelete | None:
+        for candidate in reversed(ranges):
+            is_near = abs(candidate.time_us - write[0].time_us) <= BULK_GAP_US_MAX
+            if is_near and candidate.accepts(group, write):
+                return candidate
+        return None
+
+    def pop() -> _SignedWrite:
+        group, write, signature = delayed.popleft()
+        if len(write) == 1 and may_be_step(write) and (found := find_range(group, write)):
+            found.add(group, write)
+            signature = found.signature
+        return _SignedWrite(group, write, signature)
+
+    async for group, write in writes(changes):
+        signature = _signature_of(group, write)
+        if len(write) > 1 and may_be_step(write):
+            found = find_range(group, write)
+            if found is None:
+                found = RangeDelete.ending_with(group, write)
+                ranges.append(found)
+            found.add(group, write)
+            signature = found.signature
+        delayed.append(_SignedWrite(group, write, signature))
+        delayed_changes += len(write)
+        while delayed:
+            newest = delayed[0].write
+            is_undecided = len(newest) == 1 and may_be_step(newest)
+            is_near = abs(newest[0].time_us - write[0].time_us) <= BULK_GAP_US_MAX
+            if is_undecided and is_near and delayed_changes <= BULK_CHANGES_MAX:
+                break
+            delayed_changes -= len(newest)
+            yield pop()
+    while delayed:
+        yield pop()
 
 
 @dataclass(slots=True)
@@ -184,15 +259,19 @@ class Bulk:
     position: int
     """The number of later changes."""
     keys: set[bytes] = field(default_factory=set)
-    spans: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """The first and the last revision in each group."""
+    spans: dict[int, list[Span]] = field(default_factory=dict)
+    """The revisions in each group: one span, or one for each step of a range delete."""
 
     def add(self, group: int, write: list[HistoryEvent]) -> None:
         keys, revision = [change.item.key for change in write], write[0].item.mod_revision
         self.keys.update(keys)
-        self.prefix = commonprefix([self.prefix, *keys]) or b""  # noqa: RUF071 - not paths
+        self.prefix = common_prefix([self.prefix, *keys])
         self.first = write[-1]
-        self.spans[group] = revision, self.spans.get(group, (0, revision))[1]
+        spans = self.spans.setdefault(group, [])
+        if spans and not self.signature.startswith(RANGE_SIGNATURE):
+            spans[0] = Span(group, revision, spans[0].last)
+        else:
+            spans.append(Span(group, revision, revision))
         if self.kind != _kind_of(write):
             self.kind = "change"
 
@@ -219,8 +298,8 @@ async def folded(changes: AsyncIterator[Change]) -> AsyncIterator[Event | Bulk]:
             return [as_event(change)]
         return [bulk] if is_newest else []
 
-    async for group, write in writes(changes):
-        first, signature = write[0], signature_of(group, write)
+    async for group, write, signature in _signed_writes(changes):
+        first = write[0]
         while pending and pending[0][1].is_complete(first.time_us, position):
             for line in pop():
                 yield line

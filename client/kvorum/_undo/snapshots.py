@@ -110,14 +110,14 @@ async def _completion(
             return later
 
 
-async def _get(timeline: Timeline, key: bytes, group: int, revision: int) -> Item | None:
+async def get_at(timeline: Timeline, key: bytes, group: int, revision: int) -> Item | None:
     query, caller = Query(), timeline.caller
     query.get.key, query.get.revision = key, revision
     return await caller.query(caller.dispatcher.route(group), query, GET, timeline.timeout)
 
 
 async def _version(timeline: Timeline, revision: int) -> AsyncIterator[Item]:
-    get = partial(_get, timeline, timeline.key, timeline.groups[0])
+    get = partial(get_at, timeline, timeline.key, timeline.groups[0])
     if item := await item_at(get, revision):
         yield item
 
@@ -129,7 +129,7 @@ async def _items(timeline: Timeline, cut: Revisions, later: Later) -> AsyncItera
 
     async def read_next() -> Iterable[Item]:
         key = keys.pop()
-        item = await _get(timeline, key, *later[key])
+        item = await get_at(timeline, key, *later[key])
         return () if item is None else (item,)
 
     async for page in scan_groups(caller, query, cut, 0, timeout):

@@ -4,26 +4,25 @@ import asyncio
 import re
 from collections.abc import AsyncIterator
 from copy import deepcopy
-from dataclasses import dataclass
-from itertools import count, islice
-from typing import NamedTuple
+from itertools import chain, count
 
-from kvorum import AsyncClient, Event, InvalidRequest, Item
+from kvorum import AsyncClient, Event, InvalidRequest
 from kvorum._kv.timeline import Timeline, key_or_prefix
-from kvorum._undo.history import Bulk, Change, Selection, as_event, folded, signature_of, writes
-from kvorum._undo.plan import (
-    BATCH_BYTES_MAX,
-    BATCH_KEYS_MAX,
-    ROW_OVERHEAD_BYTES,
-    Row,
+from kvorum._undo.changed_keys import ChangedKeys
+from kvorum._undo.history import (
+    Bulk,
+    Change,
+    Selection,
+    Span,
+    as_event,
+    folded,
 )
-from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum_server.gateway.key_browser import PREVIEW_BYTES, READ_SECONDS, ROWS_MAX, encode, preview
 from kvorum_server.gateway.overview import Json
 
 SEARCH_SECONDS = 10.0
 SAMPLE_KEYS = 20
-UNDO_KEYS_MAX = 200_000
+FOLDERS_MAX = 1000
 
 
 async def read_history(client: AsyncClient, key: bytes | None, prefix: bytes | None) -> Json:
@@ -78,7 +77,9 @@ async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
         if len(rows) == ROWS_MAX:
             return {"events": rows, "more": True, "cut": False}
         if isinstance(one, Bulk):
-            spans = ",".join(f"{g}.{first}.{last}" for g, (first, last) in one.spans.items())
+            spans = ",".join(
+                f"{group}.{first}.{last}" for group, first, last in chain(*one.spans.values())
+            )
             bulk = {"count": len(one.keys), "spans": spans, "signature": one.signature}
             bulk |= {"kind": one.kind, "key_base64": encode(one.prefix)}
             rows.append({**_change(as_event(one.first)), **bulk})
@@ -88,90 +89,45 @@ async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
     return {"events": rows, "more": is_cut, "cut": is_cut}
 
 
-class Written(NamedTuple):
-    """A key, the revision before its change, and its mod revision afterwards (0 if deleted)."""
-
-    key: bytes
-    before: int
-    after: int
-
-
-@dataclass(frozen=True, slots=True)
-class ChangedKeys:
-    """The keys of a row of `read_folded`, in key order, and its oldest change."""
-
-    client: AsyncClient
-    keys: list[Written]
-    first: Event
-
-    @classmethod
-    async def read(
-        cls, client: AsyncClient, prefix: bytes, spans: str, signature: str
-    ) -> "ChangedKeys":
-        timeline = await _timeline(client, prefix)
-        timeline.require("a bulk change")
-        keys: dict[bytes, Written] = {}
-        oldest = None
-        async for group, write in writes(_changes_in(timeline, spans)):
-            if signature_of(group, write) != signature:
-                continue
-            if oldest is None or write[0].time_us <= oldest.time_us:
-                oldest = write[0]
-            for item in (change.item for change in write):
-                later = keys.get(item.key)
-                after = later.after if later else item.version and item.mod_revision
-                keys[item.key] = Written(item.key, item.mod_revision - 1, after)
-            if len(keys) > UNDO_KEYS_MAX:
-                raise InvalidRequest(f"more than {UNDO_KEYS_MAX} keys changed; use kvorum revert")
-        if oldest is None:
-            raise InvalidRequest("the history has no such change; open it from the recent changes")
-        return cls(client, sorted(keys.values()), as_event(oldest))
-
-    async def _get(self, key: bytes, revision: int) -> Item | None:
-        return await self.client.get(key, revision=revision) if revision else None
-
-    async def describe(self) -> Json:
-        """Return the time, the author, and the old and new values of the first keys."""
-        sample = []
-        for key, *revisions in islice(self.keys, SAMPLE_KEYS):
-            items = [await self._get(key, revision) for revision in revisions]
-            values = [None if item is None else preview(item.value) for item in items]
-            sample.append({"key_base64": encode(key), "values": values})
-        counts = {"count": len(self.keys), "deleted": sum(not one.after for one in self.keys)}
-        return {"first": _change(self.first), "sample": sample, **counts}
-
-    async def undo(self) -> Json:
-        """Revert the keys, except those that had a lease or were written again. Safe to retry."""
-        handled = conflicts = 0
-        async for rows in self._batches():
-            conflicts += len(await self.client._write_batch(rows, False, None))
-            handled += len(rows)
-        leased = len(self.keys) - handled
-        return {"reverted": handled - conflicts, "conflicts": conflicts, "leased": leased}
-
-    async def _batches(self) -> AsyncIterator[list[Row]]:
-        rows, total = list[Row](), 0
-        for start in range(0, len(self.keys), READ_KEYS_MAX):
-            step = self.keys[start : start + READ_KEYS_MAX]
-            items = await asyncio.gather(*(self._get(one.key, one.before) for one in step))
-            for (key, _, after), old in zip(step, items, strict=True):
-                if old is not None and old.lease:
-                    continue
-                value = None if old is None else old.value
-                size = 2 * len(key) + len(value or b"") + ROW_OVERHEAD_BYTES
-                if rows and (len(rows) == BATCH_KEYS_MAX or total + size > BATCH_BYTES_MAX):
-                    yield rows
-                    rows, total = [], 0
-                rows.append(("change", key, value, after))
-                total += size
-        yield rows
+async def read_change(
+    client: AsyncClient, prefix: bytes, spans: str, signature: str
+) -> ChangedKeys:
+    """Return the keys of a row of `read_folded`."""
+    timeline = await _timeline(client, prefix)
+    parsed = (_parse_span(span, timeline) for span in spans.split(","))
+    return await ChangedKeys.read(timeline, parsed, signature)
 
 
-async def _changes_in(timeline: Timeline, spans: str) -> AsyncIterator[Change]:
-    for span in spans.split(","):
-        found = re.fullmatch(r"(\d{1,9})\.(\d{1,18})\.(\d{1,18})", span)
-        group, first, last = map(int, found.groups()) if found else (0, 0, 0)
-        if group not in timeline.groups or not 1 < first <= last:
-            raise InvalidRequest(f"the span {span!r} is invalid; give PARTITION.FIRST.LAST")
-        async for change in timeline.changes(group, after=first - 1, until=last, keys_only=True):
-            yield group, change
+def _parse_span(text: str, timeline: Timeline) -> Span:
+    if found := re.fullmatch(r"(\d{1,9})\.(\d{1,18})\.(\d{1,18})", text):
+        span = Span(*map(int, found.groups()))
+        if span.group in timeline.groups and 1 < span.first <= span.last:
+            return span
+    raise InvalidRequest(f"the span {text!r} is invalid; give PARTITION.FIRST.LAST")
+
+
+async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
+    """Return the time, the author, the folders, and the old and new values of the first keys."""
+    sample = []
+    for written in change.keys[:SAMPLE_KEYS]:
+        items = [
+            await change.item(written, revision) for revision in (written.before, written.after)
+        ]
+        values = [None if item is None else preview(item.value) for item in items]
+        sample.append({"key_base64": encode(written.key), "values": values})
+    folders = change.folders(delimiter).most_common(FOLDERS_MAX)
+    return {
+        "first": _change(as_event(change.first)),
+        "sample": sample,
+        "count": len(change.keys),
+        "deleted": sum(not written.after for written in change.keys),
+        "folders": [{"prefix_base64": encode(name), "count": keys} for name, keys in folders],
+    }
+
+
+async def undo_change(client: AsyncClient, change: ChangedKeys) -> Json:
+    """Revert the keys, except those that were written again. Safe to retry."""
+    plan = await change.plan()
+    await client.apply_revert(plan, skip_conflicts=True)
+    conflicts = len(plan.conflicts)
+    return {"reverted": plan.writes - conflicts, "conflicts": conflicts, "leased": plan.skipped}

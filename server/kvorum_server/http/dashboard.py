@@ -25,7 +25,13 @@ from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.config import Config
 from kvorum_server.gateway import key_browser
 from kvorum_server.gateway.gateway import Gateway
-from kvorum_server.gateway.history_browser import ChangedKeys, read_folded, read_history
+from kvorum_server.gateway.history_browser import (
+    describe_change,
+    read_change,
+    read_folded,
+    read_history,
+    undo_change,
+)
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
 from kvorum_server.gateway.statuses import error_status
@@ -230,11 +236,12 @@ class Dashboard:
         if is_undo := request.method == "DELETE":
             self._require_editing()
         spans, signature = (request.query.get(name, "") for name in ("spans", "signature"))
-        change = await ChangedKeys.read(client, _bytes(request, "prefix_base64"), spans, signature)
+        change = await read_change(client, _bytes(request, "prefix_base64"), spans, signature)
         if not is_undo:
-            return {**await change.describe(), "editable": self._is_editable}
+            delimiter = _bytes(request, "delimiter_base64") or b"/"
+            return {**await describe_change(change, delimiter), "editable": self._is_editable}
         self._gateway.backend(caller_of(request)).check_credentials(request.path)
-        return await change.undo()
+        return await undo_change(client, change)
 
     async def _write(self, request: web.Request, client: AsyncClient) -> Json:
         """Handle a PUT or DELETE from the dashboard: write or delete a key. The change is made only

@@ -400,6 +400,7 @@ async def test_prefix_delete_is_one_row_and_is_undone_after_confirmation(tmp_pat
         await page.goto("#/keys")
         await page.get_by_role("button", name="Show recent changes").click()
         await page.get_by_role("link", name="deleted 30 keys").click()
+        await expect(page.locator("#change .folders td")).to_have_text(["{app}/", "30 keys"])
         await expect(page.locator("#change del").first).to_have_text("old")
         for choice in ("Cancel", "Undo"):
             await page.get_by_role("button", name="Undo this change").click()

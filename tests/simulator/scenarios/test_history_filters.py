@@ -1,14 +1,22 @@
 """The filters of `history`, and the folding and undoing of bulk changes, on a simulated node."""
 
 import asyncio
+from base64 import b64decode
 from datetime import timedelta
 
 import pytest
 
 from kvorum import InvalidRequest, SeveralPartitions
+from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods
-from kvorum_server.gateway.history_browser import ChangedKeys, read_folded
+from kvorum._undo.range_deletes import FULL_STEP_KEYS
+from kvorum_server.gateway.history_browser import (
+    describe_change,
+    read_change,
+    read_folded,
+    undo_change,
+)
 from tests.simulator.scenarios.process_cluster import run_client
 
 
@@ -52,7 +60,7 @@ def test_history_since_compacted_revision_lists_the_retained_changes():
 def test_bulk_changes_amid_other_writes_are_folded_and_undone_alone():
     async def program(kv):
         async def undo(row):
-            return await (await ChangedKeys.read(kv, b"", row["spans"], row["signature"])).undo()
+            return await undo_change(kv, await read_change(kv, b"", row["spans"], row["signature"]))
 
         await kv.put_many({f"app/{number}": "good" for number in range(600)})
         await kv.put("app/leased", "", ttl=600)
@@ -89,5 +97,70 @@ def test_folded_history_does_not_join_puts_across_a_delete_of_their_keys():
         single, *bulks = [one async for one in kv.folded_history(prefix="")]
         assert single.key == b"app/new"
         assert [(one.kind, one.key_count) for one in bulks] == [("delete", 30), ("put", 30)]
+
+    run_client(program)
+
+
+async def largest_change(kv, kind) -> ChangedKeys:
+    rows = [row for row in (await read_folded(kv, b""))["events"] if row["kind"] == kind]
+    row = max(rows, key=lambda row: row.get("count", 1))
+    return await read_change(kv, b64decode(row["key_base64"]), row["spans"], row["signature"])
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("by_range", [False, True])
+@pytest.mark.parametrize("pattern", ["%s/", "app/%s/", "%s:"])
+def test_undo_of_range_delete_does_not_restore_concurrent_deletes(pattern, by_range, partitions):
+    config, tokens = pattern % "config", pattern % "token"
+
+    async def program(kv):
+        await kv.put_many({f"{config}{number}": "" for number in range(60)})
+        await kv.put_many({f"{tokens}{user}/{n}": "" for user in range(4) for n in range(6)})
+        for user in range(4):
+            if user == 2:
+                await kv.delete_range(prefix=config)
+            if by_range:
+                await kv.delete_range(prefix=f"{tokens}{user}/")
+            else:
+                for number in range(6):
+                    await kv.delete(f"{tokens}{user}/{number}")
+        await undo_change(kv, await largest_change(kv, "delete"))
+        assert await kv.count(prefix=config) == 60
+        assert await kv.count(prefix=tokens) == 0
+
+    run_client(program, partitions=partitions)
+
+
+@pytest.mark.parametrize(
+    ("partitions", "folders", "size"),
+    [(8, 1, 12), (8, 12, 1), (1, 2, FULL_STEP_KEYS), (4, 9, 700)],
+)
+def test_range_delete_with_small_or_many_steps_is_one_change(partitions, folders, size):
+    async def program(kv):
+        await kv.put_many({f"app/{f}/{n}": "" for f in range(folders) for n in range(size)})
+        await kv.delete_range(prefix="app/")
+        assert len((await largest_change(kv, "delete")).keys) == folders * size
+
+    run_client(program, partitions=partitions)
+
+
+def test_undo_of_bulk_put_keeps_new_keys_with_a_ttl():
+    async def program(kv):
+        await kv.put_many({f"app/{number}": "" for number in range(20)})
+        await kv.put("app/session", "", ttl=600)
+        result = await undo_change(kv, await largest_change(kv, "put"))
+        assert result == {"reverted": 20, "conflicts": 0, "leased": 1}
+        assert await kv.get("app/session")
+
+    run_client(program)
+
+
+def test_preview_of_bulk_change_counts_the_keys_of_every_folder():
+    async def program(kv):
+        keys = [f"app/config/{number}" for number in range(30)] + ["app/name", "app/token/a/1"]
+        await kv.put_many(dict.fromkeys(keys, ""))
+        folders = (await describe_change(await largest_change(kv, "put"), b"/"))["folders"]
+        counts = {b64decode(folder["prefix_base64"]): folder["count"] for folder in folders}
+        assert counts == {b"app/config/": 30, b"app/": 1, b"app/token/": 1}
 
     run_client(program)

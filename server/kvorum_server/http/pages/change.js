@@ -19,24 +19,35 @@ function row({ key_base64: encoded, values }, delimiter) {
   ];
 }
 
+/** Return a table that accounts for all keys, because the sample shows only the first ones. */
+function folderTable({ folders, count }) {
+  const rows = folders.map((folder) => [
+    folder.prefix_base64 ? nameElement(atob(folder.prefix_base64)) : note("top level"), counted(folder.count, "key"),
+  ]);
+  const others = folders.reduce((rest, folder) => rest - folder.count, count);
+  if (others) rows.push([note("other folders"), counted(others, "key")]);
+  return table(["folder", ">changed"], rows, "folders");
+}
+
 export function openChange({ prefix = "", delimiter, spans, signature }) {
-  const query = { prefix_base64: toBase64Url(unescape(prefix)), spans, signature };
+  const query = { prefix_base64: toBase64Url(unescape(prefix)), delimiter_base64: toBase64Url(unescape(delimiter ?? "")), spans, signature };
   const send = (method) => request("api/change", query, { method, signal: AbortSignal.timeout(TIMEOUT_MS) });
   const section = element("section", { id: "change" }, "Loading …");
   const actions = element("p", { class: "buttons" });
   const outcome = element("div", { role: "status" });
 
-  async function undo({ count, deleted }) {
+  async function undo({ count, deleted, folders }) {
+    const scope = folders.length > 1 ? " in several folders" : "";
     const effect = count === deleted ? "The deleted keys are restored." : "Changed and deleted keys get their earlier values. Created keys are deleted.";
-    if (!await confirmed(`Undo the change of ${counted(count, "key")}?`, "Undo",
-      element("p", {}, `${effect} Keys that were written again or had a TTL are skipped.`))) return;
+    if (!await confirmed(`Undo the change of ${counted(count, "key")}${scope}?`, "Undo",
+      element("p", {}, `${effect} Keys that were written again, had a TTL or were created with one are skipped.`))) return;
     actions.hidden = true;
     update(outcome, element("p", {}, "Undoing …"));
     try {
       const { reverted, conflicts, leased } = await send("DELETE");
       update(outcome, success(`Reverted ${counted(reverted, "key")}. `,
         conflicts ? `Skipped ${counted(conflicts, "key")} with a later write. ` : "",
-        leased ? `Skipped ${counted(leased, "key")} that had a TTL. ` : "",
+        leased ? `Skipped ${counted(leased, "key")} with a TTL. ` : "",
         link("keys", { prefix, delimiter }, "Show the keys")));
     } catch (error) {
       actions.hidden = false;
@@ -50,7 +61,7 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
     section.replaceChildren(
       element("h2", {}, `${count === deleted ? "Deleted" : "Changed"} ${counted(count, "key")}`),
       element("dl", { class: "facts" }, ...definitions({ time: timeOf(first), author: author(first) })),
-      actions, outcome, table(["key", "before", "after"], sample.map((one) => row(one, delimiter)), "sample"),
+      actions, outcome, folderTable(change), table(["key", "before", "after"], sample.map((one) => row(one, delimiter)), "sample"),
       ...(count > sample.length ? [element("p", {}, note(`And ${counted(count - sample.length, "more key")}.`))] : []));
   }
 
