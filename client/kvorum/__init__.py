@@ -6,6 +6,7 @@
 This module is the entire public API. Names that start with an underscore may change.
 """
 
+from kvorum._archive.errors import ArchiveError
 from kvorum._blocking import BlockingEvent
 from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
@@ -140,6 +141,7 @@ __all__ = [
     "TLS",
     "Accounts",
     "Activity",
+    "ArchiveError",
     "AsyncClient",
     "BackupSummary",
     "Balancing",

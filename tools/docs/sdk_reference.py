@@ -18,7 +18,7 @@ WIDTH = 100
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 PAGES = {
     "testing": ("Test clusters", "testing"),
-    "errors": ("Exceptions", "_errors"),
+    "errors": ("Exceptions", "[._]errors"),
     "values": ("Text, JSON and models", "(?i)typed|codec"),
     "watches": (
         "Watches, history and undo",

@@ -17,7 +17,7 @@ import click
 
 from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
 from kvorum._archive.lookup import is_archive
-from kvorum._archive.state import archived_state
+from kvorum._kv.timeline import unix_time_hint
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
@@ -93,8 +93,8 @@ def revert(
     name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
     patterns = [os.fsencode(one) for one in match]
     with (
-        _backup_file(from_backup, to, before) as file,
-        progress_bar("comparing", in_bytes=False),
+        _backup_source(from_backup, to, before) as source,
+        progress_bar("comparing", in_bytes=isinstance(source, str)) as show,
     ):
         plan = call(
             lambda kv: kv.revert(
@@ -104,11 +104,12 @@ def revert(
                 match=patterns or None,
                 exclude=map(os.fsencode, exclude),
                 only=only or None,
-                to=None if file else to,
+                to=to,
                 before=before,
-                from_backup=file,
+                from_backup=source,
                 diff=diff,
                 dry_run=True,
+                read_progress=show,
             )
         )
     if not (plan.writes or plan.skipped or plan.warnings):
@@ -119,17 +120,19 @@ def revert(
 
 
 @contextmanager
-def _backup_file(
+def _backup_source(
     source: str | None, to: int | datetime | None, before: int | datetime | None
-) -> Iterator[BinaryIO | None]:
-    """Validate the target, and yield the backup that holds it, if any."""
+) -> Iterator[str | BinaryIO | None]:
+    """Validate the target, and yield the archive or the open backup that holds it, if any."""
     points = (to is not None) + (before is not None)
     if source is not None and is_archive(source):
         # The latest state of an archive usually contains the mistake.
         if not isinstance(to, datetime) or before is not None:
-            raise click.UsageError("with an archive, give --to with a time before the mistake")
-        with archived_state(source, to, lambda text: write_note(f"warning: {text}")) as state:
-            yield state.file
+            problem = "with an archive, give --to with a time before the mistake"
+            if isinstance(to, int):
+                problem += f", not a revision{unix_time_hint(to)}"
+            raise click.UsageError(problem)
+        yield source
     elif points + (source is not None) != 1:
         hint = f"; {source} is not an archive" if source else ""
         raise click.UsageError(f"give either --to, --before or --from-backup{hint}")
@@ -142,6 +145,8 @@ def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool,
     """Preview `plan`, confirm it, apply it and report the result."""
     must_ask, as_json = plan.writes and not (dry_run or yes), settings().json
     if must_ask or not as_json:
+        if plan.source:
+            write_note(f"read from {plan.source}")
         write = (lambda line: write_stderr(f"{line}\n")) if as_json else write_line
         _preview(plan, None if dry_run else PREVIEW_KEYS_MAX, diff, write)
         sys.stdout.flush()
@@ -264,6 +269,7 @@ def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
     summary = {
         "time": plan.time and plan.time.isoformat(),
         "target": plan.target,
+        "source": plan.source,
         **{name: getattr(plan, name) for name in ("restored", "changed", "deleted", "skipped")},
         "atomic": plan.atomic,
         "dry_run": dry_run,

@@ -88,10 +88,14 @@ class Revert:
         time: The time of the earlier state, or None for a revision.
         revision: The revision of the earlier state, or None for a time or a backup.
         target: The earlier state as text. A preview includes the time of a revision.
+        source: For an archive, the folder that was read, which ends with the cluster id. Otherwise
+            None.
         authors: In a preview, the last author of each key to write. Above 500 keys, only some.
         warnings: Messages about a doubtful target, pattern or backup.
         conflicts: The keys that were not written because they changed after the preview.
     """
+
+    source: str | None = None  # older pickles lack it
 
     def __init__(self, caller: Caller, point: int | datetime) -> None:
         self.restored = self.changed = self.deleted = self.skipped = 0
@@ -224,6 +228,8 @@ class BackupState:
         self, header: BackupHeader, empty_groups: set[int], items: AsyncIterator[Item]
     ) -> None:
         self.time = from_microseconds(header.created_ms * 1000)
+        self.source: str | None = None
+        self.source_warnings: list[str] = []
         self._header = header
         self._is_marked = header.HasField("omitted")
         self._doubtful = set(header.omitted.groups) if self._is_marked else empty_groups
@@ -245,7 +251,8 @@ class BackupState:
             yield row
 
     def warnings(self) -> Iterator[str]:
-        """Yield the warnings for the rows that `differences` has seen."""
+        """Yield the warnings for the source, and for the rows that `differences` has seen."""
+        yield from self.source_warnings
         if note := omission_note(self._header):
             yield (
                 f"the backup was {note}, whose keys are not reverted "
@@ -259,37 +266,59 @@ class BackupState:
             )
 
 
-async def read_backup(file: BinaryIO, selection: Selection, namespace: bytes) -> BackupState:
-    """Verify the whole backup, and return the state of the selected keys."""
-    name = str(getattr(file, "name", "the backup"))
-    stem, spool = namespace + selection.stem, Spool()
-    groups: list[list[tuple[int, int]]] = []
-    try:
-        reader = BackupReader(file, name)
-        for block in reader.blocks():
+class BackupSelector:
+    """Verifies a whole backup, and keeps its selected keys."""
+
+    def __init__(self, file: BinaryIO, selection: Selection, namespace: bytes) -> None:
+        self._name = str(getattr(file, "name", "the backup"))
+        self._selection = selection
+        self._namespace = namespace
+        self._spool = Spool()
+        self._groups: list[list[tuple[int, int]]] = []
+        self._reader = BackupReader(file, self._name)
+
+    def read(self) -> Iterator[int]:
+        """Read the file, and yield the offset after each block."""
+        stem = self._namespace + self._selection.stem
+        for block in self._reader.blocks():
             if isinstance(block, BackupGroup):
-                groups.append([])
+                self._groups.append([])
             elif isinstance(block, ItemsBlock):
                 rows = [
-                    (item.key[len(namespace) :], *item[1:])
+                    (item.key[len(self._namespace) :], *item[1:])
                     for item in block.items()
                     if item.key.startswith(stem)
                 ]
                 for row in rows:
-                    selection.observe(row[0])
-                if rows := [row for row in rows if row[0] in selection]:
-                    groups[-1].append(spool.add(rows))
+                    self._selection.observe(row[0])
+                if rows := [row for row in rows if row[0] in self._selection]:
+                    self._groups[-1].append(self._spool.add(rows))
+            yield self._reader.offset
+
+    def state(self) -> BackupState:
+        """Return the keys that `read` has selected."""
+        if not any(self._groups):
+            name = self._name
+            if note := omission_note(self._reader.header):
+                name += f", which was {note},"
+            raise KeyNotFound(
+                f"{name} contains no key {self._selection}; check the file and the key"
+            )
+
+        async def items() -> AsyncIterator[Item]:
+            for row in heapq.merge(*map(self._spool.read, self._groups)):
+                yield Item(*row)
+
+        empty_groups = {count.group for count in self._reader.counts if not count.items}
+        return BackupState(self._reader.header, empty_groups, items())
+
+
+async def read_backup(file: BinaryIO, selection: Selection, namespace: bytes) -> BackupState:
+    """Verify the whole backup, and return the state of the selected keys."""
+    try:
+        selector = BackupSelector(file, selection, namespace)
+        for _ in selector.read():
             await asyncio.sleep(0)
     except BackupError as error:
         raise InvalidRequest(str(error)) from None
-    if not any(groups):
-        if note := omission_note(reader.header):
-            name += f", which was {note},"
-        raise KeyNotFound(f"{name} contains no key {selection}; check the file and the key")
-
-    async def items() -> AsyncIterator[Item]:
-        for row in heapq.merge(*map(spool.read, groups)):
-            yield Item(*row)
-
-    empty_groups = {count.group for count in reader.counts if not count.items}
-    return BackupState(reader.header, empty_groups, items())
+    return selector.state()

@@ -3,10 +3,11 @@
 import inspect
 import os
 from collections.abc import Callable, Iterable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import BinaryIO
 
 from kvorum._errors import (
+    Compacted,
     Conflict,
     DeadlineExceeded,
     InvalidRequest,
@@ -21,14 +22,18 @@ from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline
 from kvorum._transactions.transactions import Transaction
 from kvorum._types import Bytes, Duration, Item, Time
-from kvorum._undo.plan import Revert, Row, differences, read_backup
+from kvorum._undo.plan import Revert, Row, differences
 from kvorum._undo.review import review
 from kvorum._undo.selection import Selection
 from kvorum._undo.snapshots import past, present
+from kvorum._undo.sources import read_source
 from kvorum._undo.target import point_of, preceding, reject_unix_time
 
 READ_KEYS_MAX = 64
 """The keys that are read at a time after a conflict. Their values may be large."""
+BACKUP_HINT = (
+    "for an older state, give a backup or an archive as --from-backup (Python: from_backup)"
+)
 
 
 class RevertMethods(KeyValue):
@@ -49,6 +54,7 @@ class RevertMethods(KeyValue):
         skip_conflicts: bool = False,
         diff: bool = False,
         dry_run: bool = False,
+        read_progress: Callable[[str, int, int | None], object] | None = None,
         timeout: Duration | None = None,
     ) -> Revert:
         """Return a key, or all keys with a prefix, to an earlier state.
@@ -67,9 +73,12 @@ class RevertMethods(KeyValue):
             to: The revision or the time of the earlier state.
             before: Instead of `to`, the revision or the time of the first change to undo.
             from_backup: Instead of `to`, the path of a backup, or a backup open for binary reading.
+                With a time as `to`, an archive: a directory or `s3://BUCKET/PREFIX`.
             skip_conflicts: As in `apply_revert`.
             diff: Keep the current values for `Revert.replaced`.
             dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`.
+            read_progress: A plain function that is called while an archive is read, with the
+                activity, the bytes done, and their total or None.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -80,6 +89,7 @@ class RevertMethods(KeyValue):
             FutureRevision: `to` is in the future.
             SeveralPartitions: `to` is a revision and the prefix spans partitions.
             InvalidRequest: The backup is corrupt, or a wrong clock makes the time uncertain.
+            ArchiveError: The archive is unreadable, lacks the time, or holds several clusters.
             KeyNotFound: The backup contains none of the selected keys.
             RevertConflict: Keys were changed during the call.
 
@@ -93,26 +103,29 @@ class RevertMethods(KeyValue):
             assert (await kv.revert(prefix="app/", to=before)).restored == 2
         """
         selection = Selection(key, prefix, everything, match, exclude, only)
-        if sum(one is not None for one in (to, before, from_backup)) != 1:
-            raise InvalidRequest("give exactly one of to, before and from_backup")
+        has_state = to is not None or from_backup is not None
+        if has_state == (before is not None):
+            raise InvalidRequest(
+                "give exactly one of to, before and from_backup, or an archive with to"
+            )
         point, namespace = point_of(to, before), self._caller.name_prefix
         timeline = await Timeline.of(self._caller, *selection.range, timeout, "revert")
         table = await self._caller.table("revert", timeout)
         if from_backup is None:
             assert point is not None, "checked above"
             await reject_unix_time(timeline, point)
-            point = point if before is None else await preceding(timeline, point)
-            plan, wanted = Revert(self._caller, point), await past(timeline, point)
-            await plan._fill(differences(wanted, await present(timeline), selection), table, diff)
+            try:
+                point = point if before is None else await preceding(timeline, point)
+                plan = Revert(self._caller, point)
+                rows = differences(await past(timeline, point), await present(timeline), selection)
+                await plan._fill(rows, table, diff)
+            except Compacted as error:
+                raise Compacted(f"{error}; {BACKUP_HINT}", error.oldest_revision) from None
         else:
-            with (
-                open(from_backup, "rb")
-                if isinstance(from_backup, str | bytes | os.PathLike)
-                else nullcontext(from_backup)
-            ) as file:
-                backup = await read_backup(file, selection, namespace)
+            backup = await read_source(self._caller, from_backup, point, selection, read_progress)
             plan, current = Revert(self._caller, backup.time), await present(timeline)
             await plan._fill(backup.differences(current, selection, namespace), table, diff)
+            plan.source = backup.source
             plan.warnings = tuple(backup.warnings())
         if dry_run:
             await review(plan, timeline, selection, from_backup is not None)
