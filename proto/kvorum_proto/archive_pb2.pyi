@@ -17,33 +17,37 @@ class ArchiveObject(_message.Message):
     def __init__(self, name: _Optional[str] = ..., checksum: _Optional[bytes] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class ArchiveBase(_message.Message):
-    __slots__ = ("file", "first_segment", "time_us")
+    __slots__ = ("file", "first_segment", "time_us", "revisions")
     FILE_FIELD_NUMBER: _ClassVar[int]
     FIRST_SEGMENT_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
+    REVISIONS_FIELD_NUMBER: _ClassVar[int]
     file: ArchiveObject
     first_segment: int
     time_us: int
-    def __init__(self, file: _Optional[_Union[ArchiveObject, _Mapping]] = ..., first_segment: _Optional[int] = ..., time_us: _Optional[int] = ...) -> None: ...
+    revisions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, file: _Optional[_Union[ArchiveObject, _Mapping]] = ..., first_segment: _Optional[int] = ..., time_us: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SegmentGroup(_message.Message):
-    __slots__ = ("after", "through", "floor", "start", "cut", "log_time")
+    __slots__ = ("after", "through", "floor", "start", "cut", "log_time", "change_digest")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     THROUGH_FIELD_NUMBER: _ClassVar[int]
     FLOOR_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     CUT_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     after: int
     through: int
     floor: int
     start: int
     cut: int
     log_time: int
-    def __init__(self, after: _Optional[int] = ..., through: _Optional[int] = ..., floor: _Optional[int] = ..., start: _Optional[int] = ..., cut: _Optional[int] = ..., log_time: _Optional[int] = ...) -> None: ...
+    change_digest: bytes
+    def __init__(self, after: _Optional[int] = ..., through: _Optional[int] = ..., floor: _Optional[int] = ..., start: _Optional[int] = ..., cut: _Optional[int] = ..., log_time: _Optional[int] = ..., change_digest: _Optional[bytes] = ...) -> None: ...
 
 class SegmentHeader(_message.Message):
-    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body")
+    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
@@ -58,6 +62,9 @@ class SegmentHeader(_message.Message):
     CATALOG_FIELD_NUMBER: _ClassVar[int]
     CATALOG_DIGEST_FIELD_NUMBER: _ClassVar[int]
     BODY_FIELD_NUMBER: _ClassVar[int]
+    KEEP_US_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_RUN_END_US_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_REVISION_MAX_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     number: int
     previous: bytes
@@ -72,4 +79,7 @@ class SegmentHeader(_message.Message):
     catalog: _backup_pb2.BackupHeader
     catalog_digest: bytes
     body: ArchiveObject
-    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ...) -> None: ...
+    keep_us: int
+    previous_run_end_us: int
+    earlier_revision_max: int
+    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ...) -> None: ...

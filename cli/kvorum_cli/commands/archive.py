@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import signal
 import sys
 import time
@@ -21,7 +22,7 @@ from kvorum._archive.lookup import open_archives, open_store, time_text
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, Seconds, call, settings
-from kvorum_cli.signals import handling_signals
+from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_proto.amounts import human_size
 from kvorum_proto.user_files import expand_home
@@ -29,7 +30,11 @@ from kvorum_proto.user_files import expand_home
 KEEP_SECONDS_MAX = 36_500 * 86_400
 
 
-def _parse_keep(context: click.Context, parameter: click.Parameter, value: str) -> float:
+def _parse_keep(
+    context: click.Context, parameter: click.Parameter, value: str | None
+) -> float | None:
+    if not value:  # the systemd unit passes an empty value unless KEEP is set
+        return None
     seconds = Seconds(KEEP_SECONDS_MAX).convert(value, parameter, context)
     # Taken as seconds, "--keep 30" would delete a month of backups.
     if not value.strip()[-1].isalpha():
@@ -49,10 +54,9 @@ def _parse_keep(context: click.Context, parameter: click.Parameter, value: str) 
 @click.argument("archive")
 @click.option(
     "--keep",
-    default="30d",
     callback=_parse_keep,
     metavar="DURATION",
-    help="How far back the archive must reach. [30d]",
+    help="How far back the archive must reach. [30d, or the archive's if longer]",
 )
 @click.option(
     "--interval",
@@ -61,7 +65,7 @@ def _parse_keep(context: click.Context, parameter: click.Parameter, value: str) 
     metavar="DURATION",
     help="Time between two saves of the changes. [10s]",
 )
-def follow(archive: str, keep: float, interval: float) -> None:
+def follow(archive: str, keep: float | None, interval: float) -> None:
     """Back up continuously to ARCHIVE.
 
     Saves a daily full backup and all changes, so that any time can be restored. Runs until SIGTERM
@@ -72,13 +76,28 @@ def follow(archive: str, keep: float, interval: float) -> None:
     store, _ = open_store(archive, create=True)
 
     async def run(client: AsyncClient) -> None:
-        options = Options(keep, interval, _report, progress_bar)
-        await (await Follower.connect(client, store, options)).run()
+        follower = await Follower.connect(
+            client, store, Options(keep, interval, _report, progress_bar)
+        )
+        try:
+            await follower.run()
+        except asyncio.CancelledError:
+            await follower.finish()
+            raise
 
     async def run_until_signal(client: AsyncClient) -> None:
         task = asyncio.create_task(run(client))
+        cancelled_at = -math.inf
+
+        def cancel(_signal: int) -> None:
+            nonlocal cancelled_at
+            # A second cancellation abandons the last save.
+            if time.monotonic() - cancelled_at >= REPEAT_SECONDS:
+                cancelled_at = time.monotonic()
+                task.cancel()
+
         with (
-            handling_signals((signal.SIGINT, signal.SIGTERM), lambda _: task.cancel()),
+            handling_signals((signal.SIGINT, signal.SIGTERM), cancel),
             suppress(asyncio.CancelledError),
         ):
             await task

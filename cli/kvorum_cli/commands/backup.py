@@ -463,6 +463,7 @@ def _from_archive(
                 f"--revision-min would reuse fencing tokens, because the archive reaches revision "
                 f"{state.last_revision}; give the output of 'date +%s%6N'"
             )
+        write_note(f"restoring from {state.source}")
         options = replace(options, stream=state.file, revision_above=state.last_revision)
         yield options, state.time.isoformat()
 

@@ -1,18 +1,21 @@
 """Read all changes of a cluster for a continuous backup, without pausing writers."""
 
+import sys
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from statistics import median_low
 
 from kvorum._cluster.archive_lag import record_archive
 from kvorum._core.results import Decoder
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._errors import InvalidRequest
+from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.key_value import KeyValue
 from kvorum_proto.archive_pb2 import SegmentGroup
-from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ChangesResult, Query
+from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ChangesResult, HistoryEvent, Query
 from kvorum_proto.levels import ARCHIVE_LEVEL
+from kvorum_proto.wire.backup_file import checksum_of
 
 CLOCK_ROUND_US_MAX = 20_000_000
 CHANGES: Decoder[ChangesResult] = Decoder("changes", lambda result: result.changes)
@@ -27,6 +30,27 @@ class Cut:
     clock_offset_us: int
     groups: list[SegmentGroup]
     catalog: bytes
+    monotonic_us: int = 0
+    """The follower's monotonic clock, at most `delay_us` after the leaders' clocks were read."""
+    delay_us: int = 0
+    skew_us: int = 0
+    """The largest difference between a leader's clock and `time_us`."""
+
+
+def digest_of(change: HistoryEvent) -> bytes:
+    """Return a digest that differs between two histories. Archives store it."""
+    item = change.item
+    numbers = b"%d %d %d " % (change.time_us, item.version, len(item.key))
+    return checksum_of(numbers + item.key + item.value)
+
+
+def _monotonic_us() -> int:
+    # Unlike the default clock, this one continues while the machine is suspended.
+    if sys.platform == "linux":
+        nanoseconds = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    else:
+        nanoseconds = time.monotonic_ns()
+    return nanoseconds // 1000
 
 
 class ChangeFeed:
@@ -50,7 +74,8 @@ class ChangeFeed:
         """Return the current position, without `after` and `floor`."""
         # Each round must end in all partitions before the next starts.
         starts = await self._positions(await_prepared=False)
-        clocks, local_us = await self._clocks()
+        clocks, started_us = await self._clocks()
+        local_us, monotonic_us = time.time_ns() // 1000, _monotonic_us()
         time_us = median_low(one.now_us for one in clocks)
         catalog = await self._catalog()
         cuts = await self._positions(await_prepared=True)
@@ -62,9 +87,48 @@ class ChangeFeed:
             )
             for start, at, cut, end in zip(starts, clocks, cuts, ends, strict=True)
         ]
-        return Cut(time_us, time_us - local_us, groups, catalog)
+        await self.add_digests(groups)
+        return Cut(
+            time_us,
+            time_us - local_us,
+            groups,
+            catalog,
+            monotonic_us=monotonic_us,
+            delay_us=monotonic_us - started_us,
+            skew_us=max(abs(one.now_us - time_us) for one in clocks),
+        )
 
-    async def pages(self, group: int, after: int, until: int) -> AsyncIterator[ChangePage]:
+    async def add_digests(self, groups: Sequence[SegmentGroup]) -> None:
+        """Set the `change_digest` of each partition."""
+        for group, one in enumerate(groups, 1):
+            one.change_digest = await self._digest(group, one.through)
+
+    async def continues(self, groups: Sequence[SegmentGroup]) -> bool:
+        """Return whether the cluster's history includes the last changes of `groups`.
+
+        Revisions do not prove this, because a cluster reuses them after it has returned to a disk
+        snapshot. A compacted change cannot be compared, and counts as included.
+        """
+        for group, one in enumerate(groups, 1):
+            try:
+                digest = await self._digest(group, one.through)
+            except FutureRevision:
+                return False
+            if digest and one.change_digest and digest != one.change_digest:
+                return False
+        return True
+
+    async def _digest(self, group: int, revision: int) -> bytes:
+        if revision <= 1:  # the revision of a new partition
+            return b""
+        with suppress(Compacted):
+            async with aclosing(self.pages(group, revision - 1, revision)) as pages:
+                async for page in pages:
+                    if page.changes:
+                        return digest_of(page.changes[0])
+        return b""
+
+    async def pages(self, group: int, after: int, until: int) -> AsyncGenerator[ChangePage, None]:
         """Yield the changes in `(after, until]`, oldest first, or raise `Compacted`."""
         query = Query(changes=ChangesQuery(after_revision=after, until_revision=until))
         has_more = after != until
@@ -82,13 +146,13 @@ class ChangeFeed:
         await record_archive(self._caller, time_us, interval_seconds)
 
     async def _clocks(self) -> tuple[list[ChangesResult], int]:
-        """Return the positions, and the local time at which they were read."""
+        """Return the positions, and the monotonic time at which they were requested."""
         while True:
-            started_us = time.time_ns() // 1000
+            started_us = _monotonic_us()
             positions = await self._positions(await_prepared=False)
             # A stalled round would look like a clock that was set, and so cause a gap.
-            if (local_us := time.time_ns() // 1000) - started_us < CLOCK_ROUND_US_MAX:
-                return positions, local_us
+            if _monotonic_us() - started_us < CLOCK_ROUND_US_MAX:
+                return positions, started_us
 
     async def _positions(self, *, await_prepared: bool) -> list[ChangesResult]:
         caller, query = self._caller, Query(changes=ChangesQuery(await_prepared=await_prepared))

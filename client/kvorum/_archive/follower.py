@@ -7,19 +7,29 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
-from typing import NoReturn, TypeVar
+from functools import partial
+from typing import BinaryIO, NoReturn, TypeVar
 
-from kvorum._archive.change_feed import ChangeFeed
+from kvorum._archive.change_feed import ChangeFeed, Cut
+from kvorum._archive.clocks import ChangeTimes
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import time_text
 from kvorum._archive.merge import scratch_errors
 from kvorum._archive.objects import Archive, Show, show_nothing
 from kvorum._archive.segment_file import SegmentWriter
-from kvorum._archive.store import Store, StoreFull
+from kvorum._archive.store import Damaged, Store, StoreFailed, StoreFull
 from kvorum._archive.tail import NewBase, Tail, append
-from kvorum._archive.upkeep import check_store, oldest_needed, replay_problem
+from kvorum._archive.upkeep import (
+    DAY_US,
+    DEFAULT_KEEP_US,
+    check_store,
+    inherited_keep_us,
+    is_base_due,
+    oldest_needed,
+    replay_problem,
+)
 from kvorum._cluster.backup import BackupMethods
 from kvorum._errors import (
     Compacted,
@@ -29,13 +39,12 @@ from kvorum._errors import (
     WrongCluster,
 )
 from kvorum_proto.amounts import human_size
-from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
+from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 
 T = TypeVar("T")
 
-BASE_SECONDS = 86_400
-OUTGROWN_BYTES_MIN = 256 << 20
-"""A base is also due when its segments exceed both this size and its own."""
+FINISH_SECONDS = 8
+"""Docker sends SIGKILL ten seconds after SIGTERM."""
 UPKEEP_SECONDS = 600
 RETRY_SECONDS = 1.0
 
@@ -44,7 +53,8 @@ RETRY_SECONDS = 1.0
 class Options:
     """`report` receives an event's name and text. `progress` opens a progress bar."""
 
-    keep_seconds: float
+    keep_seconds: float | None
+    """With None, `inherited_keep_us` applies."""
     interval_seconds: float
     report: Callable[[str, str], None]
     progress: Callable[[str], AbstractContextManager[Show]]
@@ -90,6 +100,11 @@ class Follower:
         self._state = ("", "")
         self._backoff = _BaseBackoff(options.interval_seconds)
         self._is_tail_suspect = False
+        self._is_chain_verified = False
+        self._damage_by_base: dict[str, str] = {}
+        self._earlier_cut: Cut | None = None
+        self._keep_us = DEFAULT_KEEP_US
+        self._has_delete_failed = False
 
     @classmethod
     async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Follower":
@@ -111,6 +126,26 @@ class Follower:
                 tasks.create_task(self._keep_maintaining())
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
+
+    async def finish(self) -> None:
+        """Save the last interval after `run` was cancelled, or warn within `FINISH_SECONDS`."""
+        try:
+            async with asyncio.timeout(FINISH_SECONDS):
+                await self._append_last()
+        except (KvorumError, TimeoutError) as error:
+            reason = str(error) or f"the attempt took more than {FINISH_SECONDS} s"
+            self._options.report("warning", f"the last changes may not be saved: {reason}")
+
+    async def _append_last(self) -> None:
+        # Another follower, or an upload of the cancelled step, may take the segment's number.
+        while True:
+            self._tail = await _in_thread(lambda: self._tail.refreshed(self._archive))
+            cut = await self._feed.cut()
+            await self._check_history()
+            if self._tail.problem:  # there is no time for a base
+                raise ArchiveError(self._tail.problem)
+            if await self._save_segment(cut, even_if_idle=True):
+                return
 
     async def _keep_appending(self) -> NoReturn:
         interval = self._options.interval_seconds
@@ -136,7 +171,9 @@ class Follower:
         self._is_tail_suspect = False
         self._tail = await _in_thread(lambda: read(self._archive))
         if self._tail.number > known.number and not self._tail.problem:
+            self._earlier_cut = None
             return self._enter("standby", "another follower is writing the archive; standing by")
+        await self._check_chain()
         try:
             await self._append()
         except StoreFull:
@@ -149,28 +186,91 @@ class Follower:
             gap = f"the changes after {end} were compacted, so the archive has a gap"
             self._tail, self._new = replace(self._tail, problem=self._tail.problem or gap), None
             if unused:
-                await _in_thread(lambda: self._archive.delete(unused.base.file.name))
+                await self._discard(unused.base)
             await self._append()
 
+    async def _check_chain(self) -> None:
+        """Give the tail a problem if its chain was damaged when this follower started."""
+        if self._tail.problem:
+            self._is_chain_verified = True  # a new chain starts anyway
+            return
+        last = self._tail.last.header
+        if not self._is_chain_verified:
+            try:
+                await _in_thread(lambda: self._archive.verify_chain(last))
+            except Damaged as damage:
+                self._damage_by_base[last.base.file.name] = str(damage)
+            self._is_chain_verified = True
+        # The damage remains if another follower extends the chain before this one replaces it.
+        self._tail = replace(self._tail, problem=self._damage_by_base.get(last.base.file.name, ""))
+
+    async def _check_history(self) -> None:
+        """Drop the new base, or give the tail a problem, if the cluster has lost its changes."""
+        if self._new and not await self._feed.continues(self._new.ends):
+            self._new = None
+        tail = self._tail
+        if tail.problem:
+            return
+        try:
+            ends = await _in_thread(lambda: tail.ends(self._archive))
+        except Damaged as damage:
+            self._tail = replace(tail, problem=str(damage))
+            return
+        if not await self._feed.continues(ends):
+            problem = (
+                "the cluster has lost archived changes, as after a return to a disk snapshot, so "
+                f"the archive has a gap after {time_text(tail.last.header.time_us)}"
+            )
+            self._tail = replace(tail, problem=problem)
+
     async def _append(self) -> None:
-        tail, new = self._tail, self._new
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
-        if tail.problem and (new is None or new.base.first_segment != tail.number):
+        await self._check_history()
+        tail = self._tail
+        # The base of a failed attempt can be reused until another segment is appended.
+        has_base = self._new is not None and self._new.base.first_segment == tail.number
+        if tail.problem and not has_base:
             self._new = None
             with self._backoff.attempt(tail.problem):
                 self._enter("starting", f"{tail.problem}; saving a full backup")
-                new = self._new = await self._save_base()
-            cut = await self._feed.cut()
-        if header := tail.next_header(cut, new, self._oldest):
-            if (appended := await self._write(header)) is None:
-                return
-            self._tail, self._oldest = appended, 0
-            self._new = None if self._new is new else self._new
-        await self._feed.record(cut.time_us, self._options.interval_seconds)
-        every = f"every {self._options.interval_seconds:g} s"
-        self._enter("following", f"saving the changes to {self._archive.location} {every}")
+                self._new = await self._save_base()
+            cut = await self._feed.cut()  # the segment must not end before its base
+        if await self._save_segment(cut):
+            every = f"every {self._options.interval_seconds:g} s"
+            self._enter("following", f"saving the changes to {self._archive.location} {every}")
 
-    async def _write(self, header: SegmentHeader) -> Tail | None:
+    async def _save_segment(self, cut: Cut, *, even_if_idle: bool = False) -> bool:
+        """Complete the archive up to `cut`. Return False if another follower was first."""
+        await self._update_keep()
+        tail, new = self._tail, self._new
+        header = tail.next_header(cut, new, self._oldest, self._earlier_cut)
+        header.keep_us = self._keep_us
+        if even_if_idle or tail.needs(header):
+            appended = await self._write(header, cut)
+            if appended is None:
+                return False
+            self._tail, self._oldest, self._earlier_cut = appended, 0, cut
+            if self._new is new:  # otherwise `renew_base` finished during the write
+                self._new = None
+            if header.since_us != tail.last.header.time_us and not tail.problem:
+                times = f"{time_text(tail.last.header.time_us)} and {time_text(header.time_us)}"
+                self._options.report("warning", f"a clock was set between the saves at {times}")
+        elif self._earlier_cut is None:
+            self._earlier_cut = cut
+        await self._feed.record(cut.time_us, self._options.interval_seconds)
+        return True
+
+    async def _update_keep(self) -> None:
+        if self._options.keep_seconds is not None:
+            self._keep_us = int(self._options.keep_seconds * 1e6)
+            return
+        keep_us = await _in_thread(lambda: inherited_keep_us(self._archive, self._tail.last.header))
+        if keep_us != self._keep_us:
+            self._keep_us = keep_us
+            text = f"keeping the archive's retention of {keep_us / DAY_US:g} days"
+            self._options.report("retention", f"{text}; --keep changes it")
+
+    async def _write(self, header: SegmentHeader, cut: Cut) -> Tail | None:
         header.cluster_id = bytes.fromhex(self._archive.cluster)
         is_behind = header.time_us - header.since_us > UPKEEP_SECONDS * 1e6
         if is_behind and self._state[0] != "retrying":
@@ -178,13 +278,32 @@ class Follower:
         is_quiet = self._state[0] == "following" or self._saving.locked()
         bar = nullcontext(show_nothing) if is_quiet else self._options.progress("catching up")
         with scratch_errors(None), tempfile.TemporaryFile() as file, bar as show:
-            writer = SegmentWriter(file, header)
-            for group, one in enumerate(header.groups, 1):
-                async for page in self._feed.pages(group, one.after, one.through):
-                    writer.page(group, page)
-                    show(f"partition {group} of {len(header.groups)}", file.tell(), None)
-            checksum = writer.finish()
-            return await _in_thread(lambda: append(self._archive, header, file, checksum))
+            while (checksum := await self._copy_changes(file, header, cut, show)) is None:
+                # Only the state at the end is certain. The header is first, so the file restarts.
+                header.since_us = header.time_us
+                file.truncate(file.seek(0))
+            if not await self._feed.continues(header.groups):
+                raise ArchiveError("the cluster lost changes while they were being read")
+            return await _in_thread(partial(append, self._archive, header, file, checksum))
+
+    async def _copy_changes(
+        self, file: BinaryIO, header: SegmentHeader, cut: Cut, show: Show
+    ) -> bytes | None:
+        """Write a segment and return its checksum, or None if a change contradicts its times."""
+        writer = SegmentWriter(file, header)
+        for group, one in enumerate(header.groups, 1):
+            times = ChangeTimes(header, group, cut.skew_us)
+            async for page in self._feed.pages(group, one.after, one.through):
+                if header.since_us < header.time_us and not times.accept(page):
+                    return None
+                writer.page(group, page)
+                show(f"partition {group} of {len(header.groups)}", file.tell(), None)
+        return writer.finish()
+
+    async def _discard(self, base: ArchiveBase) -> None:
+        # The store may forbid deletes. A base that no segment names is harmless.
+        with suppress(StoreFailed):
+            await _in_thread(lambda: self._archive.delete(base.file.name))
 
     async def _save_base(self) -> NewBase:
         base = ArchiveBase(first_segment=self._tail.number, time_us=time.time_ns() // 1000)
@@ -196,6 +315,9 @@ class Follower:
                 self._options.progress("saving") as show,
             ):
                 saved = await self._client.backup(file, progress=lambda _, n: show("", n, None))
+                base.revisions.extend(revision for _, revision in saved.revisions)
+                ends = [SegmentGroup(through=revision) for revision in base.revisions]
+                await self._feed.add_digests(ends)
                 show("uploading", saved.size_bytes, None)
                 added = await _in_thread(
                     lambda: archive.add("bases", base.first_segment, file, saved.checksum)
@@ -204,11 +326,11 @@ class Follower:
                 try:
                     await _in_thread(lambda: archive.verify(base, show))
                 except ArchiveError:
-                    await _in_thread(lambda: archive.delete(added.name))
+                    await self._discard(base)
                     raise
         size = human_size(saved.size_bytes)
         self._options.report("base", f"saved the full backup {base.file.name}, {size}")
-        return NewBase(base, [revision for _, revision in saved.revisions])
+        return NewBase(base, list(base.revisions), ends)
 
     async def _keep_maintaining(self) -> NoReturn:
         while True:
@@ -219,20 +341,20 @@ class Follower:
                     await task()
                 except KvorumError as error:
                     self._options.report("warning", f"{error}; retrying later")
-            await asyncio.sleep(min(UPKEEP_SECONDS, self._options.keep_seconds / 2))
+            await asyncio.sleep(min(UPKEEP_SECONDS, self._keep_us / 1e6 / 2))
 
     async def _renew_base_if_due(self) -> None:
-        last = self._tail.last.header
-        age_seconds = abs(time.time() - last.base.time_us / 1e6)
-        is_old = age_seconds >= min(BASE_SECONDS, self._options.keep_seconds)
-        is_outgrown = last.bytes_since_base > max(last.base.file.size_bytes, OUTGROWN_BYTES_MIN)
-        if (is_old or is_outgrown) and self._new is None:
+        now_us = time.time_ns() // 1000
+        if self._new is None and is_base_due(self._tail.last.header, now_us, self._keep_us):
             await self.renew_base()
 
     async def renew_base(self) -> None:
         """Save a base for the following segments, and compare it with the earlier ones."""
         new = await self._save_base()
-        await self._until(lambda: not self._tail.problem and new.precedes(self._tail.last.header))
+        while self._tail.problem or not new.precedes(self._tail.last.header):
+            await asyncio.sleep(self._options.interval_seconds)
+            if not await self._feed.continues(new.ends):
+                return  # the archive may never reach the revisions of this base
         last = self._tail.last.header
         if last.base.first_segment < new.base.first_segment <= self._tail.number:
             self._new = new
@@ -259,11 +381,21 @@ class Follower:
             await self._delete_before(self._oldest, numbers)
 
     async def _choose_oldest(self, numbers: list[int]) -> None:
-        keep_us = int(self._options.keep_seconds * 1e6)
+        await self._update_keep()
+        keep_us = self._keep_us
         self._oldest = await _in_thread(lambda: oldest_needed(self._archive, keep_us, numbers))
 
     async def _delete_before(self, oldest: int, numbers: list[int]) -> None:
-        if deleted := await _in_thread(lambda: self._archive.delete_before(oldest, numbers)):
+        try:
+            deleted = await _in_thread(lambda: self._archive.delete_before(oldest, numbers))
+        except StoreFailed as error:
+            # A bucket may forbid deletes on purpose, so the warning is not repeated.
+            if not self._has_delete_failed:
+                self._options.report("warning", f"expired objects are not deleted: {error}")
+            self._has_delete_failed = True
+            return
+        self._has_delete_failed = False
+        if deleted:
             self._options.report("expired", f"deleted {deleted} expired objects")
 
     async def _until(self, condition: Callable[[], bool]) -> None:

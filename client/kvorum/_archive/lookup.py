@@ -5,6 +5,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import NoReturn
 
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.objects import Archive
@@ -14,6 +15,8 @@ from kvorum_proto.times import from_microseconds
 from kvorum_proto.user_files import expand_home
 
 CLUSTER = re.compile("[0-9a-f]{32}")
+RUN = re.compile(r"(?P<folder>(.*/)?[0-9a-f]{32})/run-(?P<start>[0-9]{1,12})/?")
+"""A location that selects a run: the segments between two times that the clock was set back."""
 URL = re.compile(r"[A-Za-z][\w+]+:/")
 S3_URL = re.compile(r"s3://[A-Za-z0-9][\w.-]*(/[^@?#]*)?", re.ASCII)
 
@@ -27,8 +30,14 @@ class NotCovered(ArchiveError):
 
 def is_archive(location: str) -> bool:
     """Return whether `location` names an archive, and not a backup file."""
+    location, _ = _split_run(location)
     is_path = location not in ("", "-")
     return bool(URL.match(location)) or (is_path and expand_home(location, str).is_dir())
+
+
+def _split_run(location: str) -> tuple[str, int | None]:
+    found = RUN.fullmatch(location)
+    return (found["folder"], int(found["start"])) if found else (location, None)
 
 
 def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]]:
@@ -36,6 +45,8 @@ def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]
 
     With `create`, create a missing directory.
     """
+    if RUN.fullmatch(location):
+        raise InvalidArchive("a run can only be read at a time; give --to, or omit /run-NUMBER")
     store = _store_at(location, create=create)
     if "segments" not in (names := store.names("")):
         return store, names
@@ -114,19 +125,52 @@ class Index:
             earlier = time_text(self.newest.time_us)
             raise Damaged(f"{damage}, or restore an earlier state with --to {earlier}") from None
 
-    def at(self, time_us: int) -> SegmentHeader:
-        """Return the segment that restores `time_us`. Raise `NotCovered` or `Damaged`."""
-        oldest, numbers, following = self.newest.oldest_segment, self.numbers, None
+    def at(self, time_us: int, run: int | None = None) -> SegmentHeader:
+        """Return the segment that restores `time_us`, in the `run` that starts at that segment.
+
+        Raise `NotCovered`, `Damaged`, or `InvalidArchive` if a run must be chosen.
+        """
+        reached = self._first_of_each_run(time_us)
+        if run is not None:
+            reached = [one for one in reached if one.run_start == run]
+        covering = [one for one in reached if one.since_us <= time_us]
+        if not covering and run is not None:
+            raise NotCovered(f"{self.archive.location}/run-{run} lacks {time_text(time_us)}")
+        if not covering:
+            self._reject(time_us, reached[0] if reached else None)
+        # The time may also have occurred in a part of an earlier run that the archive lacks.
+        earlier = [one for one in reached if one.number < covering[0].number]
+        if len(covering) > 1 or any(map(self._follows_loss, earlier)):
+            choices = " or ".join(f"{self.archive.location}/run-{o.run_start}" for o in covering)
+            raise InvalidArchive(
+                f"{time_text(time_us)} is ambiguous, because a clock was set back; give {choices} "
+                "as the archive (every run except run-1 was saved after a clock was set back)"
+            )
+        return covering[0]
+
+    def _first_of_each_run(self, time_us: int) -> list[SegmentHeader]:
+        """Return each run's first segment that reaches `time_us`, in the order of writing."""
+        oldest, numbers, reached = self.newest.oldest_segment, self.numbers, []
 
         def is_reached(header: SegmentHeader) -> bool:
             return header.time_us >= time_us and header.base.first_segment >= oldest
 
         while last := self.archive.first_readable(reversed(numbers)):
             start = bisect_left(numbers, last.header.run_start)
-            following = self.first(is_reached, numbers[start:]) or following
-            if following and following.since_us <= time_us:
-                return following
+            if first := self.first(is_reached, numbers[start:]):
+                reached.append(first)
             numbers = numbers[:start]
+        return reached[::-1]
+
+    def _follows_loss(self, header: SegmentHeader) -> bool:
+        """Return whether the changes before `header` were never saved, are damaged or expired."""
+        if not header.previous:
+            return True
+        before = self.archive.first_readable([header.number - 1])
+        return before is None or before.header.base.first_segment < self.newest.oldest_segment
+
+    def _reject(self, time_us: int, following: SegmentHeader | None) -> NoReturn:
+        oldest = self.newest.oldest_segment
         text = f"{self.archive.location} cannot restore {time_text(time_us)}"
         if following is None:
             raise NotCovered(f"{text}: it ends at {time_text(self.latest().time_us)}")
@@ -141,17 +185,20 @@ class Index:
 
 
 def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
-    """Return the segment for `time_us`, or the latest. Exactly one cluster must have one."""
-    found, misses = [], []
-    for index in map(Index, open_archives(location)):
-        try:
-            found.append((index, index.latest() if time_us is None else index.at(time_us)))
-        except NotCovered as miss:
-            misses.append((index.newest.time_us, miss))
-    if not found:
-        raise max(misses, key=lambda miss: miss[0])[1]
-    # The newest cluster may be an empty one that started after the disks were lost.
-    if len(found) > 1:
-        choices = (f"{i.archive.location} (until {time_text(i.newest.time_us)})" for i, _ in found)
-        raise InvalidArchive(f"{location} holds several clusters; give {' or '.join(choices)}")
-    return found[0]
+    """Return the segment for `time_us`, or the latest. `location` must select one cluster."""
+    folder, run = (location, None) if time_us is None else _split_run(location)
+    archives = open_archives(folder)
+    # The time does not identify the cluster: staging may cover a gap of production, and the newest
+    # cluster may be an empty one that started after the disks were lost.
+    if len(archives) > 1:
+        choices = " or ".join(map(_describe, archives))
+        raise InvalidArchive(f"{location} holds several clusters; give {choices}")
+    index = Index(archives[0])
+    return index, index.latest() if time_us is None else index.at(time_us, run)
+
+
+def _describe(archive: Archive) -> str:
+    try:
+        return f"{archive.location} (until {time_text(Index(archive).newest.time_us)})"
+    except Damaged:
+        return f"{archive.location} (damaged)"

@@ -164,6 +164,13 @@ class Archive:
             for _ in reader.blocks():
                 show("verifying", reader.offset, base.file.size_bytes)
 
+    def verify_chain(self, last: SegmentHeader) -> None:
+        """Read the base and all segments that a restore of `last` needs."""
+        self.verify(last.base)
+        for segment in self.chain(last.base.first_segment, last.number):
+            for _ in self.pages(segment):
+                pass  # reading verifies them
+
     @contextmanager
     def _open(self, name: str) -> Iterator[tuple[BinaryIO, str]]:
         try:
@@ -171,6 +178,11 @@ class Archive:
                 yield file, f"{self.location}/{name}"
         except BackupError as error:
             raise Damaged(str(error)) from None
+
+
+def revision_max(header: SegmentHeader) -> int:
+    """Return the highest revision in the segment `header` and all earlier ones."""
+    return max([header.earlier_revision_max, *(one.through for one in header.groups)])
 
 
 def segment_name(number: int) -> str:

@@ -7,13 +7,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from itertools import product
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, TypeVar
 
 import obstore.store
 from obstore.exceptions import AlreadyExistsError, BaseError
 
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.store import EXCLUSIVE_BYTES_MAX, Damaged, StoreFailed
+
+T = TypeVar("T")
+
+THROTTLED = re.compile(r"status code: (429|50[0234])")
+THROTTLED_SECONDS_MAX = 120
 
 PART_BYTES = 8 << 20
 PARTS_MAX = 9000
@@ -38,60 +43,84 @@ class S3Store:
         _check_variables()
         self.location = location
         bucket, _, prefix = location.removeprefix("s3://").partition("/")
-        with self._errors():
-            self._store = obstore.store.S3Store(
+
+        def client(retries: int, seconds: int) -> obstore.store.S3Store:
+            return obstore.store.S3Store(
                 bucket,
                 prefix=prefix or None,
                 # Only an explicit http:// endpoint uses plain HTTP.
                 client_options={"allow_http": True, "timeout": timedelta(minutes=1)},
-                retry_config={"max_retries": 4, "retry_timeout": timedelta(seconds=15)},
+                retry_config={"max_retries": retries, "retry_timeout": timedelta(seconds=seconds)},
             )
+
+        with self._errors():
+            self._client = client(retries=4, seconds=15)
+            self._throttled_client = client(retries=10_000, seconds=THROTTLED_SECONDS_MAX)
+
+    def _request(self, send: Callable[[obstore.store.S3Store], T]) -> T:
+        """Call `send`, and again with many more retries if the store is overloaded."""
+        # obstore has one policy for all errors, but a mistyped endpoint must fail quickly.
+        try:
+            return send(self._client)
+        except BaseError as error:
+            if not THROTTLED.search(str(error)):
+                raise
+        return send(self._throttled_client)
 
     def names(self, folder: str) -> list[str]:
         with self._errors():
-            found = self._store.list_with_delimiter(folder or None)
+            found = self._request(lambda s3: s3.list_with_delimiter(folder or None))
         paths = [*found["common_prefixes"], *(one["path"] for one in found["objects"])]
         return [path.rpartition("/")[2] for path in paths]
 
     def objects(self, folder: str) -> list[str]:
-        with self._errors():
-            pages = self._store.list(folder, chunk_size=1000)
+        def list_all(s3: obstore.store.S3Store) -> list[str]:
+            pages = s3.list(folder, chunk_size=1000)
             return [one["path"].removeprefix(f"{folder}/") for page in pages for one in page]
+
+        with self._errors():
+            return self._request(list_all)
 
     def exists(self, name: str) -> bool:
         with self._errors(), suppress(FileNotFoundError):
-            return bool(self._store.head(name))
+            return bool(self._request(lambda s3: s3.head(name)))
         return False
 
     def open(self, name: str) -> BinaryIO:
         with self._errors():
             try:
-                size = self._store.head(name)["size"]
+                size = self._request(lambda s3: s3.head(name))["size"]
             except FileNotFoundError:
                 raise Damaged(f"{self.location}/{name} is missing") from None
 
         # One request for a large object would time out while the reader is busy.
         def read(start: int, end: int) -> memoryview:
             with self._errors():
-                return memoryview(self._store.get_range(name, start=start, end=end))
+                return memoryview(
+                    self._request(lambda s3: s3.get_range(name, start=start, end=end))
+                )
 
         return io.BufferedReader(_Ranges(read, size), min(size + 1, PART_BYTES))
 
     def create(self, name: str, file: BinaryIO) -> bool:
         size = file.seek(0, os.SEEK_END)
-        file.seek(0)
-        with self._errors(), suppress(AlreadyExistsError):
+
+        def put(s3: obstore.store.S3Store) -> None:
+            file.seek(0)
             if size <= EXCLUSIVE_BYTES_MAX:
-                self._store.put(name, file.read(), mode="create")
+                s3.put(name, file.read(), mode="create")
             else:
                 part_bytes = max(PART_BYTES, size // PARTS_MAX)
-                self._store.put(name, file, chunk_size=part_bytes, max_concurrency=3)
+                s3.put(name, file, chunk_size=part_bytes, max_concurrency=3)
+
+        with self._errors(), suppress(AlreadyExistsError):
+            self._request(put)
             return True
         return False
 
     def delete(self, name: str) -> None:
         with self._errors(), suppress(FileNotFoundError):
-            self._store.delete(name)
+            self._request(lambda s3: s3.delete(name))
 
     @contextmanager
     def _errors(self) -> Iterator[None]:

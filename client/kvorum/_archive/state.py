@@ -11,7 +11,7 @@ from typing import BinaryIO
 
 from kvorum._archive.lookup import locate
 from kvorum._archive.merge import Merge, scratch_errors
-from kvorum._archive.objects import Show, show_nothing
+from kvorum._archive.objects import Show, revision_max, show_nothing
 from kvorum_proto.times import from_microseconds, to_microseconds
 
 
@@ -52,5 +52,5 @@ def archived_state(
         time = from_microseconds(time_us)
         if isinstance(file.raw, io.FileIO):
             file.raw.name = f"{location} at {time.isoformat()}"  # for error messages
-        last_revision = max(group.through for group in index.newest.groups)
+        last_revision = revision_max(index.newest)
         yield ArchivedState(file, time, archive.location, archive.cluster, last_revision)

@@ -1,18 +1,17 @@
 """The end of an archive, to which a follower appends."""
 
 import io
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from kvorum._archive.change_feed import Cut
-from kvorum._archive.objects import Archive, Segment, segment_name
+from kvorum._archive.change_feed import Cut, digest_of
+from kvorum._archive.clocks import TOLERANCE_US, was_clock_set
+from kvorum._archive.objects import Archive, Segment, revision_max, segment_name
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
-from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
+from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.wire.backup_file import checksum_of
-
-CLOCK_STEP_US = 60_000_000
-"""If a clock is set by more than this between two segments, the times between them are unknown."""
 
 IDLE_US = 300_000_000
 """An idle cluster gets a segment this often, which shows that nothing has changed."""
@@ -24,6 +23,8 @@ class NewBase:
 
     base: ArchiveBase
     revisions: list[int]
+    ends: Sequence[SegmentGroup] = ()
+    """The `revisions` with their digests."""
 
     def precedes(self, header: SegmentHeader) -> bool:
         """Return whether all writes in the base precede the time of `header`."""
@@ -66,19 +67,63 @@ class Tail:
         needed = segment_name(tail.number - 1), tail.last.header.base.file.name
         return tail if all(name and archive.exists(name) for name in needed) else Tail.read(archive)
 
-    def next_header(self, cut: Cut, new: NewBase | None, oldest: int) -> SegmentHeader | None:
-        """Return the header of the next segment, or None if it would add nothing."""
+    def ends(self, archive: Archive) -> Sequence[SegmentGroup]:
+        """Return the last archived revision of each partition, with its digest if it is known."""
         last = self.last.header
-        header = SegmentHeader(number=self.number, groups=cut.groups, base=last.base)
-        header.oldest_segment = max(last.oldest_segment, oldest)
+        if all(one.HasField("change_digest") for one in last.groups):
+            return last.groups
+        # Release 0.5 stored no digests, so they are computed from the changes since the base.
+        ends = [SegmentGroup(through=one.through) for one in last.groups]
+        for read in archive.read_ahead(range(last.number, last.base.first_segment - 1, -1)):
+            for group, page in archive.pages(read.result()):
+                end = ends[group - 1]
+                for change in page.changes:
+                    if change.item.mod_revision == end.through and not end.change_digest:
+                        end.change_digest = digest_of(change)
+            if all(one.change_digest for one in ends):
+                break
+        return ends
+
+    def next_header(
+        self, cut: Cut, new: NewBase | None, oldest: int, earlier: Cut | None = None
+    ) -> SegmentHeader:
+        """Return the header of the segment up to `cut`. See `was_clock_set` for `earlier`."""
+        last = self.last.header
+        header = SegmentHeader(number=self.number, groups=cut.groups)
+        self._set_times(header, cut, earlier)
+        self._set_revisions(header, new)
+        self._set_base(header, new)
         header.catalog_digest = checksum_of(cut.catalog)
+        # A restore reads no segments before its base, so a new base repeats the catalog.
+        if header.base != last.base or header.catalog_digest != last.catalog_digest:
+            header.catalog.MergeFromString(cut.catalog)
+        # The base must not expire, even if the archive was replaced since `oldest` was chosen.
+        header.oldest_segment = min(max(last.oldest_segment, oldest), header.base.first_segment)
+        return header
+
+    def _set_times(self, header: SegmentHeader, cut: Cut, earlier: Cut | None) -> None:
+        last = self.last.header
         header.clock_offset_us = cut.clock_offset_us
-        is_new_run = not last.number or cut.time_us < last.time_us - CLOCK_STEP_US
-        header.run_start = self.number if is_new_run else last.run_start
-        header.time_us = cut.time_us if is_new_run else max(cut.time_us, last.time_us + 1)
-        is_step = is_new_run or abs(cut.clock_offset_us - last.clock_offset_us) > CLOCK_STEP_US
-        header.since_us = header.time_us if is_step or self.problem else last.time_us
+        if not last.number or cut.time_us < last.time_us - TOLERANCE_US:
+            # A lookup bisects the times of a run, so a clock that was set back starts a new run.
+            header.run_start = self.number
+            header.previous_run_end_us = last.time_us
+            header.since_us = header.time_us = cut.time_us
+            return
+        header.run_start = last.run_start
+        header.previous_run_end_us = last.previous_run_end_us
+        header.time_us = max(cut.time_us, last.time_us + 1)
+        if self.problem or was_clock_set(last, cut, earlier):
+            # The changes since `last` or their times are unknown, which leaves a gap.
+            header.since_us = header.time_us
+        else:
+            header.since_us = last.time_us
+
+    def _set_revisions(self, header: SegmentHeader, new: NewBase | None) -> None:
+        last = self.last.header
+        header.earlier_revision_max = revision_max(last)
         if self.problem:
+            # Without `previous`, a restore never combines this segment with earlier ones.
             assert new is not None, "the follower saves a base first"
             for group, revision in zip(header.groups, new.revisions, strict=True):
                 group.after = group.floor = revision
@@ -86,18 +131,30 @@ class Tail:
             header.previous = self.last.checksum
             for group, before in zip(header.groups, last.groups, strict=True):
                 group.after, group.floor = before.through, before.start
+
+    def _set_base(self, header: SegmentHeader, new: NewBase | None) -> None:
+        last = self.last.header
+        # Another follower may have added a later base, or the archive may have been replaced.
         is_newer = new and last.base.first_segment < new.base.first_segment <= self.number
+        # A restore cannot remove writes from a base, so they must precede the segment's times.
         if new and is_newer and (self.problem or new.precedes(last)):
             header.base.CopyFrom(new.base)
         else:
+            header.base.CopyFrom(last.base)
             header.bytes_since_base = last.bytes_since_base + self.last.size_bytes
-        if (header.base, header.catalog_digest) != (last.base, last.catalog_digest):
-            header.catalog.MergeFromString(cut.catalog)
-        # The archive may have been replaced since `oldest` was chosen.
-        header.oldest_segment = min(header.oldest_segment, header.base.first_segment)
-        has_news = header.HasField("catalog") or header.oldest_segment > last.oldest_segment
-        has_news |= any(one.floor < one.through for one in header.groups)
-        return header if has_news or is_step or header.time_us - last.time_us >= IDLE_US else None
+
+    def needs(self, header: SegmentHeader) -> bool:
+        """Return whether the next segment, `header`, adds enough to be stored."""
+        last = self.last.header
+        has_changes = any(one.floor < one.through for one in header.groups)
+        has_metadata = (
+            header.HasField("catalog")
+            or header.oldest_segment > last.oldest_segment
+            or header.keep_us > last.keep_us
+        )
+        follows_gap = header.since_us != last.time_us
+        is_due = header.time_us - last.time_us >= IDLE_US
+        return has_changes or has_metadata or follows_gap or is_due
 
 
 def append(archive: Archive, header: SegmentHeader, file: BinaryIO, checksum: bytes) -> Tail | None:

@@ -4,14 +4,22 @@ import hashlib
 import io
 import secrets
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import Index
 from kvorum._archive.merge import replayed_items
 from kvorum._archive.objects import Archive
-from kvorum._archive.store import Damaged, Store
+from kvorum._archive.store import Damaged, Store, StoreFailed
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentHeader
 from kvorum_proto.wire.backup_file import ItemsBlock
+
+DAY_US = 86_400_000_000
+DEFAULT_KEEP_US = 30 * DAY_US
+IDLE_BASE_US = 7 * DAY_US
+"""Even an idle cluster needs new bases, because a restore reads all segments since the last one."""
+OUTGROWN_BYTES_MIN = 256 << 20
+"""A base is also due when its segments exceed both this size and its own."""
 
 
 def check_store(store: Store) -> None:
@@ -19,12 +27,31 @@ def check_store(store: Store) -> None:
     name = f".kvorum-{secrets.token_hex(8)}.probe"
     store.create(name, io.BytesIO(b"first"))
     is_overwritten = store.create(name, io.BytesIO(b"second"))
-    store.delete(name)
+    with suppress(StoreFailed):  # the store may forbid deletes
+        store.delete(name)
     if is_overwritten:
         raise ArchiveError(
             f"{store.location} ignores conditional writes (If-None-Match), so two followers could "
             "corrupt the archive; upgrade the store, or use a directory",
         )
+
+
+def is_base_due(last: SegmentHeader, now_us: int, keep_us: int) -> bool:
+    """Return whether the base of the segment `last` should be replaced."""
+    is_idle = list(last.base.revisions) == [one.through for one in last.groups]
+    is_old = abs(now_us - last.base.time_us) >= min(IDLE_BASE_US if is_idle else DAY_US, keep_us)
+    return is_old or last.bytes_since_base > max(last.base.file.size_bytes, OUTGROWN_BYTES_MIN)
+
+
+def inherited_keep_us(archive: Archive, last: SegmentHeader) -> int:
+    """Return the retention without ``--keep``: the default, or the archive's if that is longer."""
+    if last.keep_us or not last.number:
+        return max(last.keep_us, DEFAULT_KEEP_US)
+    # Release 0.5 did not record the retention. With the default, its archives reach back up to two
+    # days further, because segments expire together with their daily base.
+    first = archive.first_readable(Index(archive).numbers)
+    days = (last.time_us - first.header.time_us) // DAY_US if first else 0
+    return days * DAY_US if days * DAY_US >= DEFAULT_KEEP_US + 2 * DAY_US else DEFAULT_KEEP_US
 
 
 def replay_problem(
@@ -67,8 +94,5 @@ def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = No
         kept = before.header if before else None
     if kept is None or kept.base.first_segment <= index.newest.oldest_segment:
         return index.newest.oldest_segment
-    archive.verify(kept.base)
-    for segment in archive.chain(kept.base.first_segment, kept.number):
-        for _ in archive.pages(segment):
-            pass  # reading verifies them
+    archive.verify_chain(kept)
     return kept.base.first_segment

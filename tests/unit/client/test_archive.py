@@ -8,13 +8,15 @@ import pytest
 
 from kvorum._archive.change_feed import Cut
 from kvorum._archive.changes import Changes
-from kvorum._archive.errors import ArchiveError
-from kvorum._archive.lookup import Index, NotCovered
+from kvorum._archive.clocks import was_clock_set
+from kvorum._archive.errors import ArchiveError, InvalidArchive
+from kvorum._archive.lookup import Index, NotCovered, is_archive, locate
 from kvorum._archive.objects import Archive
 from kvorum._archive.s3_store import S3Store, reason_of
 from kvorum._archive.segment_file import SegmentReader, SegmentWriter
 from kvorum._archive.store import DirectoryStore
 from kvorum._archive.tail import NewBase, Tail, append
+from kvorum._archive.upkeep import DAY_US, inherited_keep_us
 from kvorum_cli.main import run
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage
@@ -54,14 +56,19 @@ def test_time_selects_whole_transactions(first, second, keys):
         assert b"".join(one[0] for g in (1, 2) for one in changes.records(g)) == keys.encode()
 
 
-def archive_of(root, clocks, cluster="ab" * 16):
-    """Write a segment for each pair of the leaders' and the follower's time in seconds."""
-    archive = Archive(DirectoryStore(root), cluster)
+def archive_of(root, clocks, cluster="ab" * 16, *, is_one_process=False):
+    """Write a segment for each pair of the leaders' and the follower's time in seconds.
+
+    With `is_one_process`, the monotonic clock shows ten seconds between the segments.
+    """
+    archive, earlier = Archive(DirectoryStore(root), cluster), None
     tail, base = Tail.read(archive), NewBase(ArchiveBase(first_segment=1), [1])
     for revision, (leaders, follower) in enumerate(clocks, 1):
         groups = [SegmentGroup(start=revision, cut=revision, through=revision)]
-        cut = Cut(leaders * SECOND, (leaders - follower) * SECOND, groups, b"")
-        header, file = tail.next_header(cut, base, 0), io.BytesIO()
+        offset_us, monotonic_us = (leaders - follower) * SECOND, revision * 10 * SECOND
+        cut = Cut(leaders * SECOND, offset_us, groups, b"", monotonic_us)
+        header, file = tail.next_header(cut, base, 0, earlier), io.BytesIO()
+        earlier = cut if is_one_process else None
         header.cluster_id = bytes.fromhex(cluster)
         tail = append(archive, header, file, SegmentWriter(file, header).finish())
     return archive
@@ -77,9 +84,50 @@ def test_times_while_the_leaders_clock_was_wrong_are_rejected(tmp_path, error):
             index.at(time * SECOND)
 
 
-def test_restore_does_not_choose_between_clusters(tmp_path, capsys):
+@pytest.mark.parametrize("is_one_process", [True, False])
+def test_shared_clock_that_was_set_back_restores_no_later_state(tmp_path, is_one_process):
+    clocks = [(t, t) for t in (1000, 1010, 120, 1030, 1040)]
+    index = Index(archive_of(tmp_path, clocks, is_one_process=is_one_process))
+    assert [index.at(t * SECOND).number for t in (1005, 1035)] == [2, 5]
+    for time in (120, 500, 1020):
+        with pytest.raises(ArchiveError):
+            index.at(time * SECOND)
+
+
+def test_clock_that_was_30_seconds_ahead_leaves_a_gap(tmp_path):
+    clocks = [(t, t) for t in (1000, 1010, 1050, 1030, 1040)]
+    index = Index(archive_of(tmp_path, clocks, is_one_process=True))
+    assert index.at(1035 * SECOND).number == 5
+    with pytest.raises(NotCovered, match="has a gap"):
+        index.at(1025 * SECOND)
+
+
+@pytest.mark.parametrize(("delay_seconds", "is_set"), [(0, True), (9, False)])
+def test_slow_response_is_not_a_wrong_clock(delay_seconds, is_set):
+    cut = Cut(10 * SECOND, 0, [], b"", 19 * SECOND, delay_us=delay_seconds * SECOND)
+    assert was_clock_set(SegmentHeader(), cut, Cut(0, 0, [], b"")) == is_set
+
+
+def test_time_in_two_runs_requires_a_choice(tmp_path):
+    folder = archive_of(tmp_path, [(t, t) for t in (1000, 2000, 1400, 1600)]).location
+    with pytest.raises(InvalidArchive, match=f"{folder}/run-1 or {folder}/run-3"):
+        locate(str(tmp_path), 1500 * SECOND)
+    assert is_archive(f"{folder}/run-3")
+    assert [locate(f"{folder}/run-{n}", 1500 * SECOND)[1].number for n in (1, 3)] == [2, 4]
+    with pytest.raises(NotCovered, match="run-3 lacks"):
+        locate(f"{folder}/run-3", 1200 * SECOND)
+
+
+@pytest.mark.parametrize(("age_days", "keep_days"), [(3, 30), (31, 30), (90, 90)])
+def test_unrecorded_retention_is_the_age_of_the_archive(tmp_path, age_days, keep_days):
+    archive = archive_of(tmp_path, [(t, t) for t in (1, 1 + age_days * 86_400)])
+    assert inherited_keep_us(archive, Index(archive).newest) == keep_days * DAY_US
+
+
+@pytest.mark.parametrize("to", [[], ["--to", "1970-01-01T00:00:01Z"]])
+def test_restore_does_not_choose_between_clusters(tmp_path, capsys, to):
     names = [archive_of(tmp_path, [(n, n)], str(n) * 32).location for n in (1, 2)]
-    assert run(["backup", "restore", str(tmp_path), "--data", str(tmp_path / "new")]) == 2
+    assert run(["backup", "restore", str(tmp_path), "--data", str(tmp_path / "new"), *to]) == 2
     error = capsys.readouterr().err
     assert all(name in error for name in names)
 

@@ -1,0 +1,88 @@
+"""An S3 store that rejects requests. ARCHIVE_THROTTLE_SECONDS=60 prolongs the throttling."""
+
+import os
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from kvorum._archive.s3_store import S3Store
+from kvorum._archive.store import StoreFailed
+from kvorum._archive.upkeep import check_store
+from tests.kit.cluster import free_ports
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+
+THROTTLE_SECONDS = float(os.environ.get("ARCHIVE_THROTTLE_SECONDS", "2"))
+EMPTY_LIST = b"<ListBucketResult></ListBucketResult>"
+
+
+class Bucket(BaseHTTPRequestHandler):
+    """Forbids deletes. Every object contains `EMPTY_LIST`."""
+
+    def do_HEAD(self):
+        self._respond(200, EMPTY_LIST)
+
+    def do_GET(self):
+        self._respond(206 if self.headers["Range"] else 200, EMPTY_LIST)
+
+    def do_PUT(self):
+        self._respond(412 if self.path in self.server.paths else 200, b"")
+        self.server.paths.add(self.path)
+
+    def do_DELETE(self):
+        self._respond(403, b"<Error><Code>AccessDenied</Code></Error>")
+
+    def do_POST(self):
+        self.do_DELETE()  # a bulk delete
+
+    def _respond(self, status, body):
+        self.rfile.read(int(self.headers["Content-Length"] or 0))
+        if time.monotonic() < self.server.throttled_until:
+            status, body = 503, b"<Error><Code>SlowDown</Code></Error>"
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("Content-Range", f"bytes 0-{len(body) - 1}/{len(body)}")
+        self.send_header("ETag", '"1"')
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+
+@pytest.fixture
+def server(monkeypatch):
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    with HTTPServer(("127.0.0.1", free_ports(1)[0]), Bucket) as server:
+        server.paths, server.throttled_until = set(), 0
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "dummy")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "dummy")
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def test_reads_survive_throttling(server):
+    store = S3Store("s3://bucket")
+    with store.open("object") as file, ThreadPoolExecutor(3) as pool:
+        server.throttled_until = time.monotonic() + THROTTLE_SECONDS
+        reads = [pool.submit(read, "name") for read in (store.names, store.objects, store.exists)]
+        assert file.read() == EMPTY_LIST
+        assert [read.result() for read in reads] == [[], [], True]
+
+
+def test_closed_port_fails_quickly(server):
+    server.shutdown()
+    server.server_close()
+    started = time.monotonic()
+    with pytest.raises(StoreFailed):
+        S3Store("s3://bucket").names("")
+    assert time.monotonic() - started < 15
+
+
+def test_bucket_that_forbids_deletes_is_accepted(server):
+    check_store(S3Store("s3://bucket"))
+    assert len(server.paths) == 1
