@@ -25,7 +25,8 @@ spec:
         - name: follow
           image: kvorum
           command: [kvorum, backup, follow, $(ARCHIVE)]
-          args: [--keep=30d]
+          # Such as --keep=90d. The default is 30 days, or the archive's retention if that is longer.
+          args: []
           # AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
           envFrom:
             - secretRef: {name: kvorum-archive}

@@ -5,6 +5,8 @@
 #
 # The arguments are the number of pods, the image, and options for `kvorum backup restore`. All Jobs
 # must restore the same state, so stop the nodes and the backup first, and give an absolute time.
+# If the archive holds several clusters, add --source CLUSTER_ID. If a time is ambiguous, add
+# --source CLUSTER_ID/run-NUMBER. The source is appended to the Secret's ARCHIVE.
 # Each volume keeps its previous data in data.old.
 set -eu
 pods=${1:?pass the number of pods}
@@ -21,9 +23,18 @@ for pod in $names; do
   members="${members:+$members,}$pod=$pod.kvorum.\$(POD_NAMESPACE).svc.cluster.local:7400"
 done
 options=
-for option; do
-  options="$options, '$(printf %s "$option" | sed "s/'/''/g")'"
+source=
+while [ $# -gt 0 ]; do
+  case $1 in
+    --source) source=/${2:?pass a cluster ID after --source}; shift ;;
+    --source=*) source=/${1#*=} ;;
+    *) options="$options, '$(printf %s "$1" | sed "s/'/''/g")'" ;;
+  esac
+  shift
 done
+case $source in / | *[!0-9a-z/-]*)
+  echo "restore.sh: '${source#/}' is not CLUSTER_ID or CLUSTER_ID/run-NUMBER" >&2; exit 2 ;;
+esac
 
 for pod in $names; do
   cat <<END
@@ -65,7 +76,7 @@ spec:
             - -euc
             - |
               rm -rf data.new
-              kvorum backup restore "\$ARCHIVE" --data data.new "\$@"
+              kvorum backup restore "\${ARCHIVE%/}$source" --data data.new "\$@"
               [ ! -e data ] || mv --no-target-directory --backup=numbered data data.old
               mv data.new data
             - restore

@@ -56,7 +56,17 @@ def test_restore_script_passes_options_unchanged() -> None:
     assert pod_of(restore_jobs(*options)[2])["containers"][0]["args"][-4:] == options
 
 
-@pytest.mark.parametrize("arguments", ["", "3", "0 image", "x image", "3 --to 12:00"])
+@pytest.mark.parametrize("options", ["--source ab12/run-3", "--source=ab12/run-3"])
+def test_restore_script_appends_the_source_to_the_archive(options: str) -> None:
+    (container,) = pod_of(restore_jobs(*options.split())[0])["containers"]
+    assert 'restore "${ARCHIVE%/}/ab12/run-3" ' in container["command"][2]
+    assert "ab12" not in str(container["args"])
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    ["", "3", "0 image", "x image", "3 --to 12:00", "3 image --source", "3 image --source=$x"],
+)
 def test_restore_script_with_invalid_arguments_prints_no_job(arguments: str) -> None:
     command = [str(ARCHIVE / "restore.sh"), *arguments.split()]
     done = subprocess.run(command, capture_output=True, check=False)
