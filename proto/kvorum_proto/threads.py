@@ -19,19 +19,22 @@ async def in_thread(call: Callable[[], T]) -> T:
     try:
         result = asyncio.get_running_loop().run_in_executor(None, call)
     except RuntimeError:  # the thread pool is shut down
-        return await _in_new_thread(call)
+        return await in_daemon_thread(call)
     return await result
 
 
-async def _in_new_thread(call: Callable[[], T]) -> T:
-    """Return the result of `call`, which runs in a daemon thread if one can be started."""
+async def in_daemon_thread(call: Callable[[], T]) -> T:
+    """Return the result of `call`, which runs in a daemon thread if one can be started.
+
+    Unlike with a pool, a call that hangs does not delay the exit.
+    """
     result: Future[T] = Future()
     result.set_running_or_notify_cancel()
 
     def run() -> None:
         try:
             result.set_result(call())
-        except Exception as error:  # noqa: BLE001 - raised where the result is awaited
+        except BaseException as error:  # noqa: BLE001 - raised where the result is awaited
             result.set_exception(error)
 
     try:
@@ -46,4 +49,4 @@ async def getaddrinfo(host: str, port: int | None, kind: socket.SocketKind) -> S
     try:
         return await asyncio.get_running_loop().getaddrinfo(host, port, type=kind)
     except RuntimeError:  # the thread pool is shut down
-        return await _in_new_thread(lambda: socket.getaddrinfo(host, port, type=kind))
+        return await in_daemon_thread(lambda: socket.getaddrinfo(host, port, type=kind))

@@ -3,14 +3,12 @@
 import asyncio
 import math
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import BinaryIO, NoReturn, TypeVar
+from typing import BinaryIO, NoReturn
 
 from kvorum._archive.change_feed import ChangeFeed, Cut
 from kvorum._archive.clocks import ChangeTimes
@@ -40,8 +38,7 @@ from kvorum._errors import (
 )
 from kvorum_proto.amounts import human_size
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
-
-T = TypeVar("T")
+from kvorum_proto.threads import in_daemon_thread
 
 FINISH_SECONDS = 8
 """Docker sends SIGKILL ten seconds after SIGTERM."""
@@ -110,12 +107,12 @@ class Follower:
     async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Follower":
         """Check the cluster and the store. Errors are not retried, because they may be typos."""
         archive = Archive(store, (await ChangeFeed(client).connect()).hex())
-        follower = cls(client, archive, await _in_thread(lambda: Tail.read(archive)), options)
+        follower = cls(client, archive, await in_daemon_thread(lambda: Tail.read(archive)), options)
         try:
-            await _in_thread(lambda: check_store(store))
+            await in_daemon_thread(lambda: check_store(store))
         except StoreFull:
             await follower._free_space()
-            await _in_thread(lambda: check_store(store))
+            await in_daemon_thread(lambda: check_store(store))
         return follower
 
     async def run(self) -> None:
@@ -139,7 +136,7 @@ class Follower:
     async def _append_last(self) -> None:
         # Another follower, or an upload of the cancelled step, may take the segment's number.
         while True:
-            self._tail = await _in_thread(lambda: self._tail.refreshed(self._archive))
+            self._tail = await in_daemon_thread(lambda: self._tail.refreshed(self._archive))
             cut = await self._feed.cut()
             await self._check_history()
             if self._tail.problem:  # there is no time for a base
@@ -169,7 +166,7 @@ class Follower:
         known = self._tail
         read = Tail.read if self._is_tail_suspect else known.refreshed
         self._is_tail_suspect = False
-        self._tail = await _in_thread(lambda: read(self._archive))
+        self._tail = await in_daemon_thread(lambda: read(self._archive))
         if self._tail.number > known.number and not self._tail.problem:
             self._earlier_cut = None
             return self._enter("standby", "another follower is writing the archive; standing by")
@@ -197,7 +194,7 @@ class Follower:
         last = self._tail.last.header
         if not self._is_chain_verified:
             try:
-                await _in_thread(lambda: self._archive.verify_chain(last))
+                await in_daemon_thread(lambda: self._archive.verify_chain(last))
             except Damaged as damage:
                 self._damage_by_base[last.base.file.name] = str(damage)
             self._is_chain_verified = True
@@ -212,7 +209,7 @@ class Follower:
         if tail.problem:
             return
         try:
-            ends = await _in_thread(lambda: tail.ends(self._archive))
+            ends = await in_daemon_thread(lambda: tail.ends(self._archive))
         except Damaged as damage:
             self._tail = replace(tail, problem=str(damage))
             return
@@ -264,7 +261,9 @@ class Follower:
         if self._options.keep_seconds is not None:
             self._keep_us = int(self._options.keep_seconds * 1e6)
             return
-        keep_us = await _in_thread(lambda: inherited_keep_us(self._archive, self._tail.last.header))
+        keep_us = await in_daemon_thread(
+            lambda: inherited_keep_us(self._archive, self._tail.last.header)
+        )
         if keep_us != self._keep_us:
             self._keep_us = keep_us
             text = f"keeping the archive's retention of {keep_us / DAY_US:g} days"
@@ -284,7 +283,7 @@ class Follower:
                 file.truncate(file.seek(0))
             if not await self._feed.continues(header.groups):
                 raise ArchiveError("the cluster lost changes while they were being read")
-            return await _in_thread(partial(append, self._archive, header, file, checksum))
+            return await in_daemon_thread(partial(append, self._archive, header, file, checksum))
 
     async def _copy_changes(
         self, file: BinaryIO, header: SegmentHeader, cut: Cut, show: Show
@@ -303,7 +302,7 @@ class Follower:
     async def _discard(self, base: ArchiveBase) -> None:
         # The store may forbid deletes. A base that no segment names is harmless.
         with suppress(StoreFailed):
-            await _in_thread(lambda: self._archive.delete(base.file.name))
+            await in_daemon_thread(lambda: self._archive.delete(base.file.name))
 
     async def _save_base(self) -> NewBase:
         base = ArchiveBase(first_segment=self._tail.number, time_us=time.time_ns() // 1000)
@@ -319,12 +318,12 @@ class Follower:
                 ends = [SegmentGroup(through=revision) for revision in base.revisions]
                 await self._feed.add_digests(ends)
                 show("uploading", saved.size_bytes, None)
-                added = await _in_thread(
+                added = await in_daemon_thread(
                     lambda: archive.add("bases", base.first_segment, file, saved.checksum)
                 )
                 base.file.CopyFrom(added)
                 try:
-                    await _in_thread(lambda: archive.verify(base, show))
+                    await in_daemon_thread(lambda: archive.verify(base, show))
                 except ArchiveError:
                     await self._discard(base)
                     raise
@@ -359,7 +358,7 @@ class Follower:
         if last.base.first_segment < new.base.first_segment <= self._tail.number:
             self._new = new
             arguments = self._archive, last, new.base, new.revisions
-            if problem := await _in_thread(lambda: replay_problem(*arguments)):
+            if problem := await in_daemon_thread(lambda: replay_problem(*arguments)):
                 self._options.report("warning", f"{problem}; later times are not affected")
 
     async def expire(self) -> None:
@@ -367,8 +366,8 @@ class Follower:
 
         In this order, an interrupted deletion does not look like damage.
         """
-        numbers = await _in_thread(self._archive.numbers)
-        listed = await _in_thread(lambda: Tail.read(self._archive, numbers))
+        numbers = await in_daemon_thread(self._archive.numbers)
+        listed = await in_daemon_thread(lambda: Tail.read(self._archive, numbers))
         # A step misses a deleted segment, and that its own numbers expired during a long pause.
         self._is_tail_suspect = bool(listed.problem) or listed.number > self._tail.number
         await self._delete_before(listed.last.header.oldest_segment, numbers)
@@ -376,18 +375,20 @@ class Follower:
 
     async def _free_space(self) -> None:
         """Delete expired objects before marking them, because the mark needs space too."""
-        if numbers := await _in_thread(self._archive.numbers):
+        if numbers := await in_daemon_thread(self._archive.numbers):
             await self._choose_oldest(numbers)
             await self._delete_before(self._oldest, numbers)
 
     async def _choose_oldest(self, numbers: list[int]) -> None:
         await self._update_keep()
         keep_us = self._keep_us
-        self._oldest = await _in_thread(lambda: oldest_needed(self._archive, keep_us, numbers))
+        self._oldest = await in_daemon_thread(
+            lambda: oldest_needed(self._archive, keep_us, numbers)
+        )
 
     async def _delete_before(self, oldest: int, numbers: list[int]) -> None:
         try:
-            deleted = await _in_thread(lambda: self._archive.delete_before(oldest, numbers))
+            deleted = await in_daemon_thread(lambda: self._archive.delete_before(oldest, numbers))
         except StoreFailed as error:
             # A bucket may forbid deletes on purpose, so the warning is not repeated.
             if not self._has_delete_failed:
@@ -406,18 +407,3 @@ class Follower:
         if self._state != (state, text):
             self._state = state, text
             self._options.report(state, text)
-
-
-async def _in_thread(call: Callable[[], T]) -> T:
-    """Like `asyncio.to_thread`, but a hung store does not delay the exit."""
-    future: Future[T] = Future()
-    future.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            future.set_result(call())
-        except BaseException as error:  # noqa: BLE001 - raised in the caller
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return await asyncio.wrap_future(future)

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import BinaryIO, TypeAlias
 
-from kvorum._archive.threads import in_thread
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import Selection
+from kvorum_proto.threads import in_daemon_thread
 
 ReadProgress: TypeAlias = Callable[[str, int, int | None], object]
 
@@ -29,7 +29,7 @@ async def read_source(
     """Return the selected keys of a backup, or those of an archive at the time `to`."""
     if isinstance(source, str | bytes | os.PathLike):
         location = os.fsdecode(source)
-        if await in_thread(lambda: _is_archive(location)):
+        if await in_daemon_thread(lambda: _is_archive(location)):
             # The latest state is not a default, because it usually contains the mistake.
             if not isinstance(to, datetime):
                 raise InvalidRequest("with an archive, to must be a time before the mistake")
@@ -84,6 +84,6 @@ async def _read_archive(
         return backup
 
     try:
-        return await in_thread(read)
+        return await in_daemon_thread(read)
     finally:
         abandoned.set()

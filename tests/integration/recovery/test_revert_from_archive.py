@@ -14,8 +14,8 @@ from kvorum import ArchiveError, Compacted, InvalidRequest, KeyNotFound
 from kvorum._archive.follower import Follower, Options
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.store import DirectoryStore
-from kvorum._archive.threads import in_thread
 from kvorum._undo.sources import ReadProgress
+from kvorum_proto.threads import in_daemon_thread
 from tests.kit.cluster import reusable_cluster, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 
@@ -107,7 +107,7 @@ async def test_hung_archive_blocks_neither_the_event_loop_nor_cancellation(kv, a
     os.mkfifo(base)
     revert = asyncio.create_task(kv.revert("k", from_backup=archive, to=good))
     # Opening a pipe waits for its reader.
-    with await in_thread(lambda: base.open("wb")):
+    with await in_daemon_thread(lambda: base.open("wb")):
         assert (await kv.get("k")).value == b"bad"
         revert.cancel()
         await asyncio.gather(revert, return_exceptions=True)
