@@ -209,6 +209,8 @@ def test_grpc_after_a_fork_or_under_gevent_fails_with_the_cause(cluster: Cluster
     def child():
         os._exit("gRPC" not in str(raises(kvorum.ClientClosed, lambda: kv.get("k"))))
 
+    # The fork handlers of grpcio sometimes abort the child if a gRPC thread is busy.
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     os.environ["GRPC_VERBOSITY"] = "NONE"
     with client(transport="grpc") as kv:
         kv.get("k")
