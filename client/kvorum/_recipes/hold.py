@@ -55,6 +55,7 @@ class LockState:
     Attributes:
         guard: The guard that successive holds share, because a program may keep its `lost` event.
         acquisitions: The number of acquisitions so far, without re-entries.
+        unmatched_releases: The releases by unrelated callers whose holds are not known yet.
     """
 
     prefix: bytes
@@ -62,6 +63,7 @@ class LockState:
     holds: dict[Hold, None] = field(default_factory=dict)
     admission: Admission | None = None
     acquisitions: int = 0
+    unmatched_releases: int = 0
 
     def is_holding(self) -> bool:
         return any(not hold.is_released and hold.contender.is_held for hold in self.holds)
@@ -77,6 +79,29 @@ class LockState:
         """
         unreleased = [hold for hold in list(self.holds) if not hold.is_released]
         return [hold for hold in unreleased if not hold.is_disowned] or unreleased
+
+    def releasable(self) -> list[Hold]:
+        """Return the holds that an unrelated thread or task may release."""
+        return [hold for hold in self.claimed() if not hold.is_block]
+
+    def match_releases(self) -> list[Hold]:
+        """Return the holds that `unmatched_releases` must have ended, and subtract their number.
+
+        After a break, such a release comes from the lost holder or from its successor. To end the
+        successor's hold could admit a second holder. To end the lost one could give its holder the
+        successor's token. Both therefore stay until further releases settle the question.
+        """
+        if not self.unmatched_releases:
+            return []
+        holds = self.releasable()
+        if self.unmatched_releases >= len(holds):
+            self.unmatched_releases = 0
+            return holds
+        valid = [hold for hold in holds if hold.contender.is_held]
+        lost_count = len(holds) - len(valid)
+        ended = valid[: max(0, self.unmatched_releases - lost_count)]
+        self.unmatched_releases -= len(ended)
+        return ended
 
 
 class Holds:

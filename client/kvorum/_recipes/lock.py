@@ -126,7 +126,8 @@ class Lock:
             return False
         if hold.contender.is_held:
             return True
-        if not (hold.is_block or hold.is_disowned):
+        # An unmatched release may be this hold's, and must not come to count for its successor.
+        if not (hold.is_block or hold.is_disowned or self._state.unmatched_releases):
             hold.guard = self._new_guard()  # frees the shared guard for later holds
             hold.guard.reset(hold.contender.loss)
             self._client.holds.disown(hold)
@@ -370,6 +371,11 @@ class Lock:
                 return outer.guard
         state = self._state
         state.acquisitions += 1
+        if self._queue.prefix in self._queue.excluded_by:
+            # The lock is exclusive, so earlier holds are lost, even if no renewal has shown that.
+            for earlier in state.claimed():
+                if earlier.contender.token < contender.token:
+                    earlier.contender.lose()
         guard = self._new_guard() if state.is_guard_in_use() else state.guard
         contender.on_loss(guard.reset(contender.loss))
         return guard
@@ -403,11 +409,14 @@ class Lock:
         acquired = [hold for hold in related if not (hold.is_block or hold.is_disowned)]
         hold = own_hold(acquired, caller) or own_hold(related, caller)
         hold = hold or inherited_hold(acquired, caller)
-        hold = hold or self._guess([hold for hold in self._state.claimed() if not hold.is_block])
         if hold is not None:
             if hold.is_block:
                 hold.guard.exit(None)
             await self._release(hold)
+        elif releasable := self._state.releasable():
+            self._warn_if_ambiguous(releasable[self._state.unmatched_releases :])
+            self._state.unmatched_releases += 1
+            await self._release()
         elif not self._state.claimed():
             raise self._not_held()
         elif self._state.is_holding():
@@ -416,22 +425,37 @@ class Lock:
                 "release it; call release() only if lock.owned is true"
             )
 
-    def _guess(self, holds: list[Hold]) -> Hold | None:
-        """Choose which of `holds` an unrelated caller releases."""
+    def _warn_if_ambiguous(self, holds: list[Hold]) -> None:
         if len({hold.contender for hold in holds}) > 1:
             warn_application(
                 f"{self._name} has several acquisitions, and none belongs to this thread or task, "
-                "so the oldest is released; use one Lock object for each acquisition"
+                "so it may stay held until all are released; use one Lock object for each "
+                "acquisition"
             )
-        return holds[0] if holds else None
 
-    async def _release(self, hold: Hold) -> None:
+    async def _release(self, hold: Hold | None = None) -> None:
+        """End `hold`, and the holds to which the unmatched releases must then belong."""
+        contenders: dict[Contender, None] = {}
+        if hold is not None:
+            self._end(hold)
+            contenders[hold.contender] = None
+        for matched in self._state.match_releases():
+            self._end(matched)
+            contenders[matched.contender] = None
+        unused = [contender for contender in contenders if not contender.depth]
+        try:
+            for contender in unused:
+                await contender.leave()
+        except BaseException:  # a cancellation must not leave the other leases renewing
+            for contender in unused:
+                contender.abandon()
+            raise
+
+    def _end(self, hold: Hold) -> None:
         hold.is_released = True
         if not hold.is_block:
             self._client.holds.remove(hold)
         hold.contender.depth -= 1
-        if not hold.contender.depth:
-            await hold.contender.leave()
 
     # --- Blocks ---
 
@@ -512,7 +536,9 @@ class Lock:
             return blocks[-1]
         blocks = [hold for hold in self._state.holds if hold.is_block]
         alike = [hold for hold in blocks if hold.owner.uses_stack == caller.uses_stack]
-        return self._guess(alike or blocks or self._state.claimed())
+        candidates = alike or blocks or self._state.claimed()
+        self._warn_if_ambiguous(candidates)
+        return next(iter(candidates), None)
 
     def _presumed(self) -> Hold | None:
         """Return the hold that the properties describe."""
