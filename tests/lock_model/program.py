@@ -6,6 +6,7 @@ expire in real time. Instead, the program advances the client's clock and revoke
 """
 
 import asyncio
+import contextvars
 import gc
 import os
 import random
@@ -158,6 +159,8 @@ class Program:
             (1, self.crowd, is_lock and not self.queue),
             (1, self.decorate_deferred_body, is_lock and not self.is_async and is_idle),
             (0.7, self.restart_loop, self.is_async),
+            (0.7, self.abandon_loop, self.is_async and bool(self.queue)),
+            (1, self.release_through_executor, self.kind in ("lock", "reentrant") and is_idle),
             (1, self.hold_across_loops, self.is_async and is_lock and is_idle),
             (0.15, self.outage, True),
         ]
@@ -374,6 +377,31 @@ class Program:
         self.drain()
         self.runtime.close()
         self.runtime = Tasks()
+
+    def abandon_loop(self):
+        """End `asyncio.run` while callers hold the lock or wait for it, which cancels them all."""
+        self.call(lambda: self.kv.count())  # the client has received all earlier responses
+        self.runtime.close()
+        self.runtime = Tasks()
+        self.queue.clear()
+        self.lost.clear()
+
+    def release_through_executor(self):
+        """Let a lost holder and its successor acquire and release in unrelated threads or tasks."""
+        lock = self.new_lock("write")
+
+        def unrelated(function):
+            return self.call(lambda: contextvars.Context().run(function))
+
+        self.operator.break_lock(self.name, unrelated(lock.acquire))
+        token = unrelated(lock.acquire)
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", ".* has several acquisitions")
+            unrelated(lock.release)
+        # Either holder may have released, and the other one may still be running.
+        require(self.operator.lock(self.name).locked(), "a held lock was freed")
+        require(unrelated(lambda: lock.token) != token, "a caller gets the token of another")
+        unrelated(lock.release)
 
     def hold_across_loops(self):
         lock = self.choose_lock("write")

@@ -19,11 +19,9 @@ from kvorum._errors import ClientClosed, Unavailable
 from kvorum._io.environment import Environment
 from kvorum._io.lookups import Lookups
 from kvorum._io.process import INHERITED, current_process
-from kvorum._io.pump import Pump
+from kvorum._io.pump import CLOSING_SECONDS, Pump
 from kvorum_proto.command_pb2 import CommandBatch
 from kvorum_proto.kv_pb2 import ServerFrame, WatchedFrame
-
-CLOSING_SECONDS = 0.5
 
 
 class Connections:
@@ -70,7 +68,9 @@ class Connections:
             self.check_loop()
             self._process = current_process()
             connect, lookups = self._environment.connect, self._start_lookups()
-            pump = Pump(self._dispatcher, connect, "KV/Session", ServerFrame, lookups)
+            pump = Pump(
+                self._dispatcher, connect, "KV/Session", ServerFrame, lookups, self.background_calls
+            )
             self._pump = pump
         return pump
 

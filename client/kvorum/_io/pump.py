@@ -16,11 +16,12 @@ normally idle.
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextvars import Context
 from functools import partial
 from threading import get_ident
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
+from weakref import WeakSet
 
 from google.protobuf.message import DecodeError
 
@@ -55,7 +56,9 @@ The leader can then process these requests while the application creates more. O
 and the client would each be idle half of the time.
 """
 SHUTDOWN_SECONDS = 0.1
-"""How long a pump stays idle after the application has cancelled one of its tasks."""
+"""How long a pump opens no connection after the application has cancelled one of its tasks."""
+CLOSING_SECONDS = 0.5
+"""How long a client that is ending waits for its last requests, such as revocations."""
 STALL_SECONDS = 0.25
 """The event loop counts as stalled if a callback runs more than this many seconds after its
 scheduled time.
@@ -63,6 +66,9 @@ scheduled time.
 
 Frame = TypeVar("Frame", ServerFrame, WatchedFrame)
 Frame_contra = TypeVar("Frame_contra", ServerFrame, WatchedFrame, contravariant=True)
+
+_stream_tasks: WeakSet[asyncio.Task[None]] = WeakSet()
+"""The tasks that serve the streams of all clients."""
 
 
 class Core(Protocol[Frame_contra]):
@@ -184,6 +190,7 @@ class Pump(Generic[Frame]):
 
     It opens streams to nodes with `connect`, passes received frames to `core`, writes the frames
     that `core` returns, and runs the timers of `core`. `frame` is the message type that nodes send.
+    `background_calls` is the changing set of requests that no task awaits.
     """
 
     def __init__(
@@ -193,6 +200,7 @@ class Pump(Generic[Frame]):
         method: str,
         frame: type[Frame],
         lookups: Lookups | None = None,
+        background_calls: Collection[asyncio.Future[Any]] = (),
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self._thread = get_ident()
@@ -203,12 +211,13 @@ class Pump(Generic[Frame]):
         self._method = method
         self._frame: type[Frame] = frame
         self._lookups = lookups
+        self._background_calls = background_calls
         self._outboxes: dict[Link, FrameQueue] = {}
         self._tasks: dict[asyncio.Task[None], Link] = {}
         self._flush_due = self._has_head_start = False
         self._flush_due_at = 0.0
         self._ran_at = 0.0
-        self._is_paused = False
+        self._pauses = 0
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -265,23 +274,27 @@ class Pump(Generic[Frame]):
     def _flush(self) -> None:
         """Send the pending frames, open and close streams, and schedule the next wake-up."""
         self._flush_due = self._has_head_start = False
-        if self._is_stopped or self._is_paused:
+        if self._is_stopped:
             return
-        core = self._core
         self._check_for_stall(self._flush_due_at)
         self._send()
         for task, link in self._tasks.items():
             if link.unwanted:
                 task.cancel()
-        for link in core.links_to_open():
+        if not self._pauses:
+            self._open_links()
+        self._set_timer()
+
+    def _open_links(self) -> None:
+        for link in self._core.links_to_open():
             name = f"kvorum {self._method} {link.address}"
             task = self.loop.create_task(self._serve(link), name=name)
             self._tasks[task] = link
             task.add_done_callback(self._tasks.pop)
+            _stream_tasks.add(task)
         if self._lookups is not None:
             # DNS lookups have no timer of their own, so they start only during a flush.
             self._lookups.begin()
-        self._set_timer()
 
     def _send(self) -> None:
         for link, frame in self._core.flush(self.loop.time()):
@@ -313,15 +326,33 @@ class Pump(Generic[Frame]):
         if now - since > STALL_SECONDS:
             self._core.stalled(since, now)
 
-    def _pause(self) -> None:
-        # `asyncio.run` cancels all tasks once before it closes the loop. A new connection, for
-        # example for the cleanup of a cancelled waiter, would be destroyed with a warning.
-        def resume() -> None:
-            self._is_paused = False
-            self._flush()
+    async def _wind_down(self, connection: DirectStream | None) -> None:
+        """Handle the cancellation of a stream's task by the application.
 
-        self._is_paused = True
-        self.loop.call_later(SHUTDOWN_SECONDS, resume)
+        `asyncio.run` cancels all tasks once, waits for them, and closes the loop. Cancelled lock
+        holders and waiters then revoke their leases. `connection` needs no task to carry those
+        requests, whereas a new connection would be destroyed with a warning.
+        """
+        self._pauses += 1
+        try:
+            if connection is not None:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(CLOSING_SECONDS):
+                        await self._wait_for_cleanup()
+        finally:
+            if not self.loop.is_closed():
+                self.loop.call_later(SHUTDOWN_SECONDS, self._resume)
+
+    async def _wait_for_cleanup(self) -> None:
+        tasks = [task for task in asyncio.all_tasks() if task not in _stream_tasks]
+        if cancelled := [task for task in tasks if task.cancelling()]:
+            await asyncio.wait(cancelled)
+        if self._background_calls:
+            await asyncio.wait(list(self._background_calls))
+
+    def _resume(self) -> None:
+        self._pauses -= 1
+        self._flush()
 
     # --- One link ---
 
@@ -361,7 +392,7 @@ class Pump(Generic[Frame]):
             reason = f"violated the protocol: {violation}"
         except asyncio.CancelledError:
             if not (self._is_stopped or link.unwanted):
-                self._pause()
+                await self._wind_down(connection)
             raise
         finally:
             if connection is not None:

@@ -57,10 +57,39 @@ def test_helper_thread_of_lost_holder_does_not_get_the_successors_hold(blocking)
     blocking.break_lock("helped", lost)
     lock.acquire()
     assert in_other_thread(lambda: lock.token) == lost
-    with pytest.warns(UserWarning, match="the oldest is released"):
+    with pytest.warns(UserWarning, match="several acquisitions"):
         in_other_thread(lock.release)
     assert lock.owned
     lock.release()
+    with pytest.raises(InvalidRequest, match="is not held"):
+        lock.release()
+
+
+@pytest.mark.parametrize("is_loss_known", [True, False])
+def test_release_for_the_successor_does_not_hide_the_loss(blocking, is_loss_known):
+    lock = blocking.lock("overtaken", ttl=600)
+    lost = lock.acquire()
+    blocking.break_lock("overtaken", lost)
+    if is_loss_known:
+        with pytest.raises(LockLost):
+            blocking.put("k", "late", holding=lock)
+    in_other_thread(lock.acquire)
+    with pytest.warns(UserWarning, match="several acquisitions"):
+        in_other_thread(lock.release)
+    assert (lock.token, lock.held, lock.owned, lock.lost.is_set()) == (lost, False, False, True)
+    lock.release()
+    assert not lock.locked()
+
+
+def test_unrelated_releases_free_one_permit_each(blocking):
+    permit = blocking.semaphore("pool", permits=2).permit()
+    in_other_thread(permit.acquire)
+    in_other_thread(permit.acquire)
+    with pytest.warns(UserWarning, match="several acquisitions"):
+        permit.release()
+    assert len(blocking.locks("pool")) == 1
+    permit.release()
+    assert not blocking.locks("pool")
 
 
 def test_block_that_released_early_does_not_free_the_next_holder(blocking):
@@ -326,6 +355,8 @@ def test_waiter_that_ends_with_its_loop_leaves_the_queue(cluster):
     waiter = asyncio.run(first())
     assert waiter.cancelled()
     assert not asyncio.all_tasks(waiter.get_loop())
+    with Client(cluster.endpoints, timeout=30) as operator:
+        assert len(operator.locks("left over")) == 1
     assert asyncio.run(second())
 
 
