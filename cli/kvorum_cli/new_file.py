@@ -18,6 +18,13 @@ def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
 
     Raise Stop if `file` cannot be written, or if it exists and `force` is false.
     """
+    with guarded_write(file, force=force), staged_file(file, file.parent, os.replace) as opened:
+        yield opened
+
+
+@contextmanager
+def guarded_write(file: Path, *, force: bool) -> Iterator[None]:
+    """Apply the checks of `new_file` to a block that stages `file` itself."""
     if file.exists() and not file.is_file():
         raise Stop(Exit.REFUSED, f"{file} is not a regular file; choose another path")
     if file.exists() and not force:
@@ -26,8 +33,7 @@ def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
         )
     with exiting_on_termination():
         try:
-            with staged_file(file, file.parent, os.replace) as opened:
-                yield opened
+            yield
         except OSError as error:
             raise Stop(
                 Exit.INPUT_OUTPUT, f"cannot write {file}: {error.strerror or error}"

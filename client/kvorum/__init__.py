@@ -94,6 +94,7 @@ from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
 from kvorum._types import (
     Accounts,
     Activity,
+    ArchiveStatus,
     BackupSummary,
     ClusterStatus,
     DeleteRangeResult,
@@ -142,6 +143,7 @@ __all__ = [
     "Accounts",
     "Activity",
     "ArchiveError",
+    "ArchiveStatus",
     "AsyncClient",
     "BackupSummary",
     "Balancing",

@@ -574,6 +574,30 @@ class Partition:
 
 
 @dataclass(frozen=True, slots=True)
+class ArchiveStatus:
+    """The state of one archive of `kvorum backup follow`.
+
+    Part of `NodeStatus`; users do not construct it.
+
+    Attributes:
+        location: The absolute path or the URL. Empty below feature level 8, and for a follower of
+            release 0.5. Such a follower reports neither damage nor gaps.
+        lag_seconds: The age of the newest saved state.
+        interval_seconds: The follower's `--interval`.
+        damage: The last missing or corrupt object that a follower found within the retention.
+        gap_start: The Unix time at which the last gap within the retention starts; 0 without a gap.
+        gap_end: The Unix time at which that gap ends.
+    """
+
+    location: str
+    lag_seconds: float
+    interval_seconds: float
+    damage: str = ""
+    gap_start: float = 0.0
+    gap_end: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
 class LimitUsage:
     """A limit and its use.
 
@@ -671,6 +695,14 @@ class GroupStatus:
     """How many more voters can fail without stopping writes. Leaders only, from release 0.4 on."""
     history_since: float = 0.0
     """The Unix time of the oldest readable revision; 0 if unknown."""
+    history_bytes: int = 0
+    """The uncompressed size of the history. This and the next fields are 0 before release 0.6."""
+    undo_budget_bytes: int = 0
+    """The partition's share of the node's budget for the history."""
+    undo_age_seconds: float = 0.0
+    """The node's option `undo_age_ms`; 0 if the node keeps no history for undo."""
+    undo_reach_seconds: float = 0.0
+    """The part of `undo_age_seconds` that fits the budget."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -865,7 +897,11 @@ class NodeStatus:
     archive_lag_seconds: float | None = None
     """The age of the newest state that `kvorum backup follow` saved; None without an archive."""
     archive_interval_seconds: float = 0.0
-    """The `--interval` of that command."""
+    """The `--interval` of that command. Of several archives, both fields describe the one that has
+    missed the most intervals.
+    """
+    archives: tuple[ArchiveStatus, ...] = ()
+    """Each archive; empty before release 0.6."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.

@@ -386,3 +386,23 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvorumArchiveLags", severity="warning", job="kvorum"}', value: 1}
       - {expr: *now, eval_time: 3h36m, exp_samples: []}
+
+  - name: one of three archives stops, and another is damaged and has a gap
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n1", archive="/a"}', values: "5+60x29 stale"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1", archive="/a"}', values: "10x29 stale"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n1", archive="/b"}', values: "5x1500"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1", archive="/b"}', values: "10x1500"}
+      - {series: 'kvorum_archive_damaged{job="kvorum", instance="n1", archive="/b"}', values: "0x1500"}
+      - {series: 'kvorum_archive_gap_timestamp_seconds{job="kvorum", instance="n1", archive="/b"}', values: "0x1500"}
+      - {series: 'kvorum_archive_damaged{job="kvorum", instance="n1", archive="/c"}', values: "1x60 0x1440"}
+      - {series: 'kvorum_archive_gap_timestamp_seconds{job="kvorum", instance="n1", archive="/c"}', values: "60x1500"}
+    promql_expr_test:
+      - expr: count by (alertname, archive) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="KvorumArchiveLags", archive="/a"}', value: 1}
+          - {labels: '{alertname="KvorumArchiveDamaged", archive="/c"}', value: 1}
+          - {labels: '{alertname="KvorumArchiveGap", archive="/c"}', value: 1}
+      - {expr: *now, eval_time: 24h10m, exp_samples: []}

@@ -274,16 +274,38 @@ groups:
       - alert: KvorumArchiveLags
         # Uses the smallest lag, because an isolated node misses the reports.
         expr: >-
-          min by (job) (kvorum_archive_lag_seconds)
-          > 3 * max by (job) (kvorum_archive_interval_seconds) + 60
+          min by (job, archive) (kvorum_archive_lag_seconds)
+          > 3 * max by (job, archive) (kvorum_archive_interval_seconds) + 60
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The continuous backup of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
+          summary: "The continuous backup of {{ $labels.job }}{{ with $labels.archive }} to {{ . }}{{ end }} is {{ $value | humanizeDuration }} behind"
           description: >-
             A restore would lose the writes of that period. Check that 'kvorum backup follow' is
-            running, and read its log. If you no longer use it, run 'kvorum backup unfollow'.
+            running, and read its log. If you no longer use it, run
+            'kvorum backup unfollow{{ with $labels.archive }} {{ . }}{{ end }}'.
           manual: docs/operate/monitoring.md#archive-lag
+      - alert: KvorumArchiveDamaged
+        expr: max by (job, archive) (kvorum_archive_damaged) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive {{ $labels.archive }} of {{ $labels.job }} is damaged"
+          description: >-
+            Some times cannot be restored. 'kvorum doctor' names the missing or corrupt object, and
+            'kvorum backup inspect' lists the times that remain. Check the storage.
+          manual: docs/operate/monitoring.md#archive-damage-and-gaps
+      - alert: KvorumArchiveGap
+        # Ends after a day, because a gap cannot be filled.
+        expr: time() - (max by (job, archive) (kvorum_archive_gap_timestamp_seconds) != 0) < 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive {{ $labels.archive }} of {{ $labels.job }} has a new gap"
+          description: >-
+            The times in the gap cannot be restored. 'kvorum doctor' shows them, and the log of
+            'kvorum backup follow' names the cause.
+          manual: docs/operate/monitoring.md#archive-damage-and-gaps
       - alert: KvorumBackupTooOld
         # For nightly backups: one was missed, and its retries have failed too.
         expr: time() - (job:kvorum_group_backup_timestamp_seconds:min != 0) > 36 * 3600

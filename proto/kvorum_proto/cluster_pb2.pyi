@@ -23,7 +23,7 @@ class StatusRequest(_message.Message):
     def __init__(self, activity: bool = ...) -> None: ...
 
 class GroupStatus(_message.Message):
-    __slots__ = ("group", "replica", "role", "term", "leader", "commit", "applied", "log_first", "log_last", "checkpoint", "revision", "compacted_revision", "log_time", "sessions", "lag", "rebuilding", "compared_index", "compared_log_time", "comparison", "differs", "replicas", "waiting", "leases", "write_quorum", "election_quorum", "transactions", "log_bytes", "backup_at", "oldest_transaction_ms", "spare_voters", "history_since")
+    __slots__ = ("group", "replica", "role", "term", "leader", "commit", "applied", "log_first", "log_last", "checkpoint", "revision", "compacted_revision", "log_time", "sessions", "lag", "rebuilding", "compared_index", "compared_log_time", "comparison", "differs", "replicas", "waiting", "leases", "write_quorum", "election_quorum", "transactions", "log_bytes", "backup_at", "oldest_transaction_ms", "spare_voters", "history_since", "history_bytes", "undo_budget_bytes", "undo_age_seconds", "undo_reach_seconds")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -55,6 +55,10 @@ class GroupStatus(_message.Message):
     OLDEST_TRANSACTION_MS_FIELD_NUMBER: _ClassVar[int]
     SPARE_VOTERS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_SINCE_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_BYTES_FIELD_NUMBER: _ClassVar[int]
+    UNDO_BUDGET_BYTES_FIELD_NUMBER: _ClassVar[int]
+    UNDO_AGE_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    UNDO_REACH_SECONDS_FIELD_NUMBER: _ClassVar[int]
     group: int
     replica: int
     role: str
@@ -86,7 +90,11 @@ class GroupStatus(_message.Message):
     oldest_transaction_ms: int
     spare_voters: int
     history_since: float
-    def __init__(self, group: _Optional[int] = ..., replica: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., log_first: _Optional[int] = ..., log_last: _Optional[int] = ..., checkpoint: _Optional[int] = ..., revision: _Optional[int] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ..., sessions: _Optional[int] = ..., lag: _Optional[int] = ..., rebuilding: bool = ..., compared_index: _Optional[int] = ..., compared_log_time: _Optional[int] = ..., comparison: _Optional[str] = ..., differs: bool = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., waiting: _Optional[str] = ..., leases: _Optional[int] = ..., write_quorum: _Optional[int] = ..., election_quorum: _Optional[int] = ..., transactions: _Optional[int] = ..., log_bytes: _Optional[int] = ..., backup_at: _Optional[float] = ..., oldest_transaction_ms: _Optional[int] = ..., spare_voters: _Optional[int] = ..., history_since: _Optional[float] = ...) -> None: ...
+    history_bytes: int
+    undo_budget_bytes: int
+    undo_age_seconds: float
+    undo_reach_seconds: float
+    def __init__(self, group: _Optional[int] = ..., replica: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., log_first: _Optional[int] = ..., log_last: _Optional[int] = ..., checkpoint: _Optional[int] = ..., revision: _Optional[int] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ..., sessions: _Optional[int] = ..., lag: _Optional[int] = ..., rebuilding: bool = ..., compared_index: _Optional[int] = ..., compared_log_time: _Optional[int] = ..., comparison: _Optional[str] = ..., differs: bool = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., waiting: _Optional[str] = ..., leases: _Optional[int] = ..., write_quorum: _Optional[int] = ..., election_quorum: _Optional[int] = ..., transactions: _Optional[int] = ..., log_bytes: _Optional[int] = ..., backup_at: _Optional[float] = ..., oldest_transaction_ms: _Optional[int] = ..., spare_voters: _Optional[int] = ..., history_since: _Optional[float] = ..., history_bytes: _Optional[int] = ..., undo_budget_bytes: _Optional[int] = ..., undo_age_seconds: _Optional[float] = ..., undo_reach_seconds: _Optional[float] = ...) -> None: ...
 
 class ReplicaStatus(_message.Message):
     __slots__ = ("replica", "identity", "role", "matched", "heard")
@@ -131,7 +139,7 @@ class MemberStatus(_message.Message):
     def __init__(self, identity: _Optional[int] = ..., name: _Optional[str] = ..., address: _Optional[str] = ..., connected: bool = ..., learner: bool = ..., leaving: bool = ..., expected: bool = ..., replaces: _Optional[str] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., round_trip_ms: _Optional[float] = ..., silent_seconds: _Optional[float] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("cluster_id", "identity", "name", "version", "protocol", "level", "groups", "members", "disk_bytes", "disk_free_bytes", "resident_bytes", "uptime_seconds", "loop_lag_ms", "alarms", "table", "log_bytes", "state_bytes", "client_streams", "watches", "answered", "dns_answered", "dns_limited", "dns_malformed", "in_flight", "write_pressure", "activity", "election_timeout_ms", "open_files", "open_files_max", "compiled", "wall_time", "clock_steps", "certificate_ends", "ca_ends", "certificate_begins", "ca_begins", "certificate_serial", "accepts_plaintext", "auth_enabled", "administrators", "etcd_tag", "storage_quota_bytes", "storage_used_bytes", "storage_quota_exceeded", "limits", "archive_lag_seconds", "archive_interval_seconds")
+    __slots__ = ("cluster_id", "identity", "name", "version", "protocol", "level", "groups", "members", "disk_bytes", "disk_free_bytes", "resident_bytes", "uptime_seconds", "loop_lag_ms", "alarms", "table", "log_bytes", "state_bytes", "client_streams", "watches", "answered", "dns_answered", "dns_limited", "dns_malformed", "in_flight", "write_pressure", "activity", "election_timeout_ms", "open_files", "open_files_max", "compiled", "wall_time", "clock_steps", "certificate_ends", "ca_ends", "certificate_begins", "ca_begins", "certificate_serial", "accepts_plaintext", "auth_enabled", "administrators", "etcd_tag", "storage_quota_bytes", "storage_used_bytes", "storage_quota_exceeded", "limits", "archive_lag_seconds", "archive_interval_seconds", "archives")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -179,6 +187,7 @@ class StatusResponse(_message.Message):
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     ARCHIVE_LAG_SECONDS_FIELD_NUMBER: _ClassVar[int]
     ARCHIVE_INTERVAL_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     identity: int
     name: str
@@ -226,7 +235,24 @@ class StatusResponse(_message.Message):
     limits: _containers.RepeatedCompositeFieldContainer[LimitUsage]
     archive_lag_seconds: float
     archive_interval_seconds: float
-    def __init__(self, cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., protocol: _Optional[str] = ..., level: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., disk_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., resident_bytes: _Optional[int] = ..., uptime_seconds: _Optional[float] = ..., loop_lag_ms: _Optional[float] = ..., alarms: _Optional[_Iterable[str]] = ..., table: _Optional[_Union[_kv_pb2.PartitionTable, _Mapping]] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., client_streams: _Optional[int] = ..., watches: _Optional[int] = ..., answered: _Optional[int] = ..., dns_answered: _Optional[int] = ..., dns_limited: _Optional[int] = ..., dns_malformed: _Optional[int] = ..., in_flight: _Optional[int] = ..., write_pressure: _Optional[float] = ..., activity: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., election_timeout_ms: _Optional[int] = ..., open_files: _Optional[int] = ..., open_files_max: _Optional[int] = ..., compiled: bool = ..., wall_time: _Optional[float] = ..., clock_steps: _Optional[int] = ..., certificate_ends: _Optional[float] = ..., ca_ends: _Optional[float] = ..., certificate_begins: _Optional[float] = ..., ca_begins: _Optional[float] = ..., certificate_serial: _Optional[str] = ..., accepts_plaintext: bool = ..., auth_enabled: bool = ..., administrators: _Optional[int] = ..., etcd_tag: _Optional[str] = ..., storage_quota_bytes: _Optional[int] = ..., storage_used_bytes: _Optional[int] = ..., storage_quota_exceeded: bool = ..., limits: _Optional[_Iterable[_Union[LimitUsage, _Mapping]]] = ..., archive_lag_seconds: _Optional[float] = ..., archive_interval_seconds: _Optional[float] = ...) -> None: ...
+    archives: _containers.RepeatedCompositeFieldContainer[ArchiveStatus]
+    def __init__(self, cluster_id: _Optional[bytes] = ..., identity: _Optional[int] = ..., name: _Optional[str] = ..., version: _Optional[str] = ..., protocol: _Optional[str] = ..., level: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., disk_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., resident_bytes: _Optional[int] = ..., uptime_seconds: _Optional[float] = ..., loop_lag_ms: _Optional[float] = ..., alarms: _Optional[_Iterable[str]] = ..., table: _Optional[_Union[_kv_pb2.PartitionTable, _Mapping]] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., client_streams: _Optional[int] = ..., watches: _Optional[int] = ..., answered: _Optional[int] = ..., dns_answered: _Optional[int] = ..., dns_limited: _Optional[int] = ..., dns_malformed: _Optional[int] = ..., in_flight: _Optional[int] = ..., write_pressure: _Optional[float] = ..., activity: _Optional[_Iterable[_Union[Activity, _Mapping]]] = ..., election_timeout_ms: _Optional[int] = ..., open_files: _Optional[int] = ..., open_files_max: _Optional[int] = ..., compiled: bool = ..., wall_time: _Optional[float] = ..., clock_steps: _Optional[int] = ..., certificate_ends: _Optional[float] = ..., ca_ends: _Optional[float] = ..., certificate_begins: _Optional[float] = ..., ca_begins: _Optional[float] = ..., certificate_serial: _Optional[str] = ..., accepts_plaintext: bool = ..., auth_enabled: bool = ..., administrators: _Optional[int] = ..., etcd_tag: _Optional[str] = ..., storage_quota_bytes: _Optional[int] = ..., storage_used_bytes: _Optional[int] = ..., storage_quota_exceeded: bool = ..., limits: _Optional[_Iterable[_Union[LimitUsage, _Mapping]]] = ..., archive_lag_seconds: _Optional[float] = ..., archive_interval_seconds: _Optional[float] = ..., archives: _Optional[_Iterable[_Union[ArchiveStatus, _Mapping]]] = ...) -> None: ...
+
+class ArchiveStatus(_message.Message):
+    __slots__ = ("location", "lag_seconds", "interval_seconds", "damage", "gap_start", "gap_end")
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    LAG_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    DAMAGE_FIELD_NUMBER: _ClassVar[int]
+    GAP_START_FIELD_NUMBER: _ClassVar[int]
+    GAP_END_FIELD_NUMBER: _ClassVar[int]
+    location: str
+    lag_seconds: float
+    interval_seconds: float
+    damage: str
+    gap_start: float
+    gap_end: float
+    def __init__(self, location: _Optional[str] = ..., lag_seconds: _Optional[float] = ..., interval_seconds: _Optional[float] = ..., damage: _Optional[str] = ..., gap_start: _Optional[float] = ..., gap_end: _Optional[float] = ...) -> None: ...
 
 class LimitUsage(_message.Message):
     __slots__ = ("name", "limit", "used", "group")
@@ -310,16 +336,18 @@ class ReclaimProgress(_message.Message):
     def __init__(self, bytes_before: _Optional[int] = ..., bytes_now: _Optional[int] = ..., done: bool = ..., error: _Optional[str] = ..., bytes_held: _Optional[int] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
-    __slots__ = ("group", "revision_min", "can_confirm", "confirmation")
+    __slots__ = ("group", "revision_min", "can_confirm", "confirmation", "with_remaining")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     REVISION_MIN_FIELD_NUMBER: _ClassVar[int]
     CAN_CONFIRM_FIELD_NUMBER: _ClassVar[int]
     CONFIRMATION_FIELD_NUMBER: _ClassVar[int]
+    WITH_REMAINING_FIELD_NUMBER: _ClassVar[int]
     group: int
     revision_min: int
     can_confirm: bool
     confirmation: bool
-    def __init__(self, group: _Optional[int] = ..., revision_min: _Optional[int] = ..., can_confirm: bool = ..., confirmation: bool = ...) -> None: ...
+    with_remaining: bool
+    def __init__(self, group: _Optional[int] = ..., revision_min: _Optional[int] = ..., can_confirm: bool = ..., confirmation: bool = ..., with_remaining: bool = ...) -> None: ...
 
 class BackupChunk(_message.Message):
     __slots__ = ("error", "start", "items", "count", "checksum", "last", "leases")

@@ -231,34 +231,56 @@ class CommandBatch(_message.Message):
     def __init__(self, submissions: _Optional[_Iterable[_Union[Submission, _Mapping]]] = ...) -> None: ...
 
 class Author(_message.Message):
-    __slots__ = ("user", "expired", "transaction", "started_us", "name")
+    __slots__ = ("user", "expired", "transaction", "started_us", "name", "range_delete")
     USER_FIELD_NUMBER: _ClassVar[int]
     EXPIRED_FIELD_NUMBER: _ClassVar[int]
     TRANSACTION_FIELD_NUMBER: _ClassVar[int]
     STARTED_US_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    RANGE_DELETE_FIELD_NUMBER: _ClassVar[int]
     user: int
     expired: bool
     transaction: bytes
     started_us: int
     name: str
-    def __init__(self, user: _Optional[int] = ..., expired: bool = ..., transaction: _Optional[bytes] = ..., started_us: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+    range_delete: int
+    def __init__(self, user: _Optional[int] = ..., expired: bool = ..., transaction: _Optional[bytes] = ..., started_us: _Optional[int] = ..., name: _Optional[str] = ..., range_delete: _Optional[int] = ...) -> None: ...
+
+class EventLeases(_message.Message):
+    __slots__ = ("position", "ttl_ms", "deadline", "private", "owner", "removed_lease", "removed_deadline")
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    PRIVATE_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_LEASE_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_DEADLINE_FIELD_NUMBER: _ClassVar[int]
+    position: int
+    ttl_ms: int
+    deadline: int
+    private: bool
+    owner: int
+    removed_lease: int
+    removed_deadline: int
+    def __init__(self, position: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., deadline: _Optional[int] = ..., private: bool = ..., owner: _Optional[int] = ..., removed_lease: _Optional[int] = ..., removed_deadline: _Optional[int] = ...) -> None: ...
 
 class EventTrailer(_message.Message):
-    __slots__ = ("time_us", "run_start", "revisions", "authors", "entry_bytes", "earlier_bytes")
+    __slots__ = ("time_us", "run_start", "revisions", "authors", "entry_bytes", "earlier_bytes", "leases")
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     RUN_START_FIELD_NUMBER: _ClassVar[int]
     REVISIONS_FIELD_NUMBER: _ClassVar[int]
     AUTHORS_FIELD_NUMBER: _ClassVar[int]
     ENTRY_BYTES_FIELD_NUMBER: _ClassVar[int]
     EARLIER_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
     time_us: int
     run_start: int
     revisions: _containers.RepeatedScalarFieldContainer[int]
     authors: _containers.RepeatedCompositeFieldContainer[Author]
     entry_bytes: int
     earlier_bytes: int
-    def __init__(self, time_us: _Optional[int] = ..., run_start: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ..., authors: _Optional[_Iterable[_Union[Author, _Mapping]]] = ..., entry_bytes: _Optional[int] = ..., earlier_bytes: _Optional[int] = ...) -> None: ...
+    leases: _containers.RepeatedCompositeFieldContainer[EventLeases]
+    def __init__(self, time_us: _Optional[int] = ..., run_start: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ..., authors: _Optional[_Iterable[_Union[Author, _Mapping]]] = ..., entry_bytes: _Optional[int] = ..., earlier_bytes: _Optional[int] = ..., leases: _Optional[_Iterable[_Union[EventLeases, _Mapping]]] = ...) -> None: ...
 
 class Item(_message.Message):
     __slots__ = ("key", "value", "create_revision", "mod_revision", "version", "lease")
@@ -305,16 +327,18 @@ class Delete(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., previous: bool = ...) -> None: ...
 
 class DeleteRange(_message.Message):
-    __slots__ = ("key", "range_end", "previous", "atomic")
+    __slots__ = ("key", "range_end", "previous", "atomic", "id")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     ATOMIC_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     previous: bool
     atomic: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., previous: bool = ..., atomic: bool = ...) -> None: ...
+    id: int
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., previous: bool = ..., atomic: bool = ..., id: _Optional[int] = ...) -> None: ...
 
 class Increment(_message.Message):
     __slots__ = ("key", "by", "minimum", "maximum", "ttl_ms")
@@ -952,14 +976,26 @@ class RecordBackup(_message.Message):
     def __init__(self, group: _Optional[int] = ..., at: _Optional[float] = ..., replaces: _Optional[float] = ...) -> None: ...
 
 class RecordArchive(_message.Message):
-    __slots__ = ("time_us", "interval_seconds", "log_time")
+    __slots__ = ("time_us", "interval_seconds", "log_time", "location", "keep_us", "damage", "damage_us", "gap_start_us", "gap_end_us")
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_SECONDS_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    KEEP_US_FIELD_NUMBER: _ClassVar[int]
+    DAMAGE_FIELD_NUMBER: _ClassVar[int]
+    DAMAGE_US_FIELD_NUMBER: _ClassVar[int]
+    GAP_START_US_FIELD_NUMBER: _ClassVar[int]
+    GAP_END_US_FIELD_NUMBER: _ClassVar[int]
     time_us: int
     interval_seconds: float
     log_time: int
-    def __init__(self, time_us: _Optional[int] = ..., interval_seconds: _Optional[float] = ..., log_time: _Optional[int] = ...) -> None: ...
+    location: str
+    keep_us: int
+    damage: str
+    damage_us: int
+    gap_start_us: int
+    gap_end_us: int
+    def __init__(self, time_us: _Optional[int] = ..., interval_seconds: _Optional[float] = ..., log_time: _Optional[int] = ..., location: _Optional[str] = ..., keep_us: _Optional[int] = ..., damage: _Optional[str] = ..., damage_us: _Optional[int] = ..., gap_start_us: _Optional[int] = ..., gap_end_us: _Optional[int] = ...) -> None: ...
 
 class RenewTokens(_message.Message):
     __slots__ = ("renewals",)
@@ -1182,18 +1218,20 @@ class ChangesQuery(_message.Message):
     def __init__(self, after_revision: _Optional[int] = ..., until_revision: _Optional[int] = ..., cursor: _Optional[bytes] = ..., await_prepared: bool = ...) -> None: ...
 
 class ChangesResult(_message.Message):
-    __slots__ = ("page", "cursor", "revision", "log_time", "now_us")
+    __slots__ = ("page", "cursor", "revision", "log_time", "now_us", "ttl_renewed_at")
     PAGE_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     NOW_US_FIELD_NUMBER: _ClassVar[int]
+    TTL_RENEWED_AT_FIELD_NUMBER: _ClassVar[int]
     page: ChangePage
     cursor: bytes
     revision: int
     log_time: int
     now_us: int
-    def __init__(self, page: _Optional[_Union[ChangePage, _Mapping]] = ..., cursor: _Optional[bytes] = ..., revision: _Optional[int] = ..., log_time: _Optional[int] = ..., now_us: _Optional[int] = ...) -> None: ...
+    ttl_renewed_at: int
+    def __init__(self, page: _Optional[_Union[ChangePage, _Mapping]] = ..., cursor: _Optional[bytes] = ..., revision: _Optional[int] = ..., log_time: _Optional[int] = ..., now_us: _Optional[int] = ..., ttl_renewed_at: _Optional[int] = ...) -> None: ...
 
 class ChangePage(_message.Message):
     __slots__ = ("changes", "leases")
@@ -1461,24 +1499,28 @@ class RangeResult(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., items: _Optional[_Iterable[_Union[Item, _Mapping]]] = ..., count: _Optional[int] = ..., next_key: _Optional[bytes] = ..., total: _Optional[int] = ..., etcd_items: _Optional[_Union[EtcdItems, _Mapping]] = ...) -> None: ...
 
 class HistoryEvent(_message.Message):
-    __slots__ = ("item", "time_us", "author")
+    __slots__ = ("item", "time_us", "author", "leases")
     ITEM_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
+    LEASES_FIELD_NUMBER: _ClassVar[int]
     item: Item
     time_us: int
     author: Author
-    def __init__(self, item: _Optional[_Union[Item, _Mapping]] = ..., time_us: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ...) -> None: ...
+    leases: EventLeases
+    def __init__(self, item: _Optional[_Union[Item, _Mapping]] = ..., time_us: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., leases: _Optional[_Union[EventLeases, _Mapping]] = ...) -> None: ...
 
 class HistoryResult(_message.Message):
-    __slots__ = ("changes", "cursor", "compacted_revision")
+    __slots__ = ("changes", "cursor", "compacted_revision", "log_time")
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     COMPACTED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     changes: _containers.RepeatedCompositeFieldContainer[HistoryEvent]
     cursor: bytes
     compacted_revision: int
-    def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., compacted_revision: _Optional[int] = ...) -> None: ...
+    log_time: int
+    def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ...) -> None: ...
 
 class TimeResult(_message.Message):
     __slots__ = ("revision", "now_us", "oldest_us", "misdated_revision", "undated_revision", "earliest_revision", "latest_revision")

@@ -111,5 +111,11 @@ WRITE_OPTIONS_LEVEL: Final = 7
 
 # Release 0.6
 
+ARCHIVE_REPORTS_LEVEL: Final = 8
+"""The catalog stores a report for each archive, with its damage and its last gap."""
+EXPIRY_HISTORY_LEVEL: Final = 8
+"""The history records the lease of each write, and the expiry of each TTL that a change removes."""
 FORMAT_5_LEVEL: Final = 8
 """Rows are marked as format 5, so that 0.5 rejects a state that it would apply differently."""
+RANGE_DELETE_IDS_LEVEL: Final = 8
+"""The history records which steps belong to one range delete."""

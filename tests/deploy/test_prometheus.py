@@ -20,8 +20,9 @@ import pytest
 import yaml
 
 from kvorum import AsyncClient
-from kvorum._cluster.archive_lag import record_archive
+from kvorum._cluster.archives import record_archive
 from kvorum_proto.cluster_pb2 import StatusResponse
+from kvorum_proto.command_pb2 import RecordArchive
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
 from tests.deploy.tools import DEPLOY, need, run
@@ -357,9 +358,10 @@ async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path:
         await prometheus.wait_for("KvorumNoBackup")
         async with cluster.certified("root") as kv:
             await kv.backup(io.BytesIO())
-            await record_archive(kv._caller, 1, 10)
+            await record_archive(kv._caller, RecordArchive(time_us=1, interval_seconds=10))
             await prometheus.wait_for("KvorumArchiveLags")
-            await record_archive(kv._caller, time.time_ns() // 1000, 3600)
+            report = RecordArchive(time_us=time.time_ns() // 1000, interval_seconds=3600)
+            await record_archive(kv._caller, report)
         await assert_all_is_measured(prometheus)
         await prometheus.wait_for()
 

@@ -19,12 +19,14 @@ from kvorum._archive.change_feed import ChangeFeed
 from kvorum._archive.follower import Follower, Options
 from kvorum._archive.inspection import Report, inspect_archive
 from kvorum._archive.lookup import open_archives, open_store, time_text
+from kvorum._archive.reporter import reported_location
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note
 from kvorum_proto.amounts import human_size
+from kvorum_proto.command_pb2 import RecordArchive
 from kvorum_proto.user_files import expand_home
 
 KEEP_SECONDS_MAX = 36_500 * 86_400
@@ -114,23 +116,35 @@ def _report(event: str, text: str) -> None:
     sys.stdout.flush()
 
 
-@click.command(cls=Command, examples="kvorum backup unfollow")
-def unfollow() -> None:
-    """Stop reporting the lag of a retired archive.
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum backup unfollow s3://backups/old
+    kvorum backup unfollow
+    """,
+)
+@click.argument("archive", required=False)
+def unfollow(archive: str | None) -> None:
+    """Stop reporting a retired ARCHIVE, or all archives.
 
-    Stop all followers first. The archive is not changed.
+    Stop the followers first. While a follower runs, this only dismisses the damage and the gap that
+    'kvorum doctor' reports. The archive is not changed.
     """
+    if archive == "":
+        raise click.UsageError("ARCHIVE is empty; omit it to stop reporting all archives")
+    location = reported_location(archive) if archive else ""
 
     async def run(client: AsyncClient) -> None:
         feed = ChangeFeed(client)
         await feed.connect()
-        await feed.record(0, 0)
+        await feed.record(RecordArchive(location=location))
 
     call(run)
     if settings().json:
         write_json({"following": False})
     else:
-        write_line("the cluster no longer expects a continuous backup")
+        destination = f" to {location}" if location else ""
+        write_line(f"the cluster no longer expects a continuous backup{destination}")
 
 
 def show_archive(location: str) -> None:

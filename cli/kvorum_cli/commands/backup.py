@@ -10,13 +10,14 @@ Progress bars are shown only on a terminal.
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import click
 
@@ -28,7 +29,7 @@ from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.commands.restore import Options, Restored, check_empty, restore_here, restore_one
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name, open_input, standard_output
-from kvorum_cli.new_file import new_file
+from kvorum_cli.new_file import guarded_write
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
@@ -49,6 +50,7 @@ from kvorum_cli.views.output import (
 )
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.amounts import human_size
+from kvorum_proto.staged_file import staged_file
 from kvorum_proto.user_files import STANDARD_STREAM, scratch_near, seekable
 from kvorum_proto.wire.backup_file import (
     FORMAT,
@@ -123,15 +125,20 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
     if is_stream and standard_output().isatty():
         raise click.UsageError("standard output is a terminal; redirect it, or give a file name")
     with (
-        nullcontext(_StandardOutput()) if is_stream else new_file(file, force=force) as opened,
+        nullcontext() if is_stream else guarded_write(file, force=force),
+        ExitStack() as output,
         progress_bar("saving") as show,
     ):
+        opened: _StandardOutput | BinaryIO = _StandardOutput()
+        if not is_stream:
+            opened = output.enter_context(staged_file(file, file.parent, os.replace))
         summary = call(
             lambda client: client.backup(
                 opened,
                 source=source,
                 without=without,
                 progress=lambda items, size_bytes: show(_count(items), size_bytes, None),
+                store=output.close,  # syncs and renames the file
             ),
             str(file),
         )

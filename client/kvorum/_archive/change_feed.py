@@ -1,19 +1,26 @@
 """Read all changes of a cluster for a continuous backup, without pausing writers."""
 
-import sys
 import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from statistics import median_low
 
-from kvorum._cluster.archive_lag import record_archive
+from kvorum._cluster.archives import record_archive
 from kvorum._core.results import Decoder
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.key_value import KeyValue
 from kvorum_proto.archive_pb2 import SegmentGroup
-from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ChangesResult, HistoryEvent, Query
+from kvorum_proto.clock import boot_time
+from kvorum_proto.command_pb2 import (
+    ChangePage,
+    ChangesQuery,
+    ChangesResult,
+    HistoryEvent,
+    Query,
+    RecordArchive,
+)
 from kvorum_proto.levels import ARCHIVE_LEVEL
 from kvorum_proto.wire.backup_file import checksum_of
 
@@ -45,12 +52,7 @@ def digest_of(change: HistoryEvent) -> bytes:
 
 
 def _monotonic_us() -> int:
-    # Unlike the default clock, this one continues while the machine is suspended.
-    if sys.platform == "linux":
-        nanoseconds = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
-    else:
-        nanoseconds = time.monotonic_ns()
-    return nanoseconds // 1000
+    return int(boot_time() * 1e6)
 
 
 class ChangeFeed:
@@ -141,9 +143,9 @@ class ChangeFeed:
                 # A compaction of what has been read must not fail the rest.
                 query.changes.after_revision = result.page.changes[-1].item.mod_revision - 1
 
-    async def record(self, time_us: int, interval_seconds: float) -> None:
-        """Report that the archive is complete up to `time_us`, or with 0 that there is none."""
-        await record_archive(self._caller, time_us, interval_seconds)
+    async def record(self, report: RecordArchive) -> None:
+        """Report the state of an archive to the cluster."""
+        await record_archive(self._caller, report)
 
     async def _clocks(self) -> tuple[list[ChangesResult], int]:
         """Return the positions, and the monotonic time at which they were requested."""

@@ -16,6 +16,7 @@ from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import time_text
 from kvorum._archive.merge import scratch_errors
 from kvorum._archive.objects import Archive, Show, show_nothing
+from kvorum._archive.reporter import Reporter
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.store import Damaged, Store, StoreFailed, StoreFull
 from kvorum._archive.tail import NewBase, Tail, append
@@ -28,7 +29,7 @@ from kvorum._archive.upkeep import (
     oldest_needed,
     replay_problem,
 )
-from kvorum._cluster.backup import BackupMethods
+from kvorum._cluster.backup import BackupMethods, saving_backup
 from kvorum._errors import (
     Compacted,
     KvorumError,
@@ -88,6 +89,7 @@ class Follower:
     ) -> None:
         self._client = client
         self._feed = ChangeFeed(client)
+        self._reporter = Reporter(self._feed, archive.store.location, options.interval_seconds)
         self._archive = archive
         self._tail = tail
         self._options = options
@@ -167,6 +169,8 @@ class Follower:
         read = Tail.read if self._is_tail_suspect else known.refreshed
         self._is_tail_suspect = False
         self._tail = await in_daemon_thread(lambda: read(self._archive))
+        if known.last.header.number and not self._tail.last.header.number:
+            self._reporter.add_damage(f"the segments of {self._archive.location} were lost")
         if self._tail.number > known.number and not self._tail.problem:
             self._earlier_cut = None
             return self._enter("standby", "another follower is writing the archive; standing by")
@@ -199,7 +203,8 @@ class Follower:
                 self._damage_by_base[last.base.file.name] = str(damage)
             self._is_chain_verified = True
         # The damage remains if another follower extends the chain before this one replaces it.
-        self._tail = replace(self._tail, problem=self._damage_by_base.get(last.base.file.name, ""))
+        if known_damage := self._damage_by_base.get(last.base.file.name):
+            self._tail = self._tail.damaged(known_damage)
 
     async def _check_history(self) -> None:
         """Drop the new base, or give the tail a problem, if the cluster has lost its changes."""
@@ -211,7 +216,7 @@ class Follower:
         try:
             ends = await in_daemon_thread(lambda: tail.ends(self._archive))
         except Damaged as damage:
-            self._tail = replace(tail, problem=str(damage))
+            self._tail = tail.damaged(str(damage))
             return
         if not await self._feed.continues(ends):
             problem = (
@@ -224,6 +229,11 @@ class Follower:
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
         await self._check_history()
         tail = self._tail
+        if tail.is_damaged:
+            self._reporter.add_damage(tail.problem)
+            # The next regular report follows the new base, which may take long or fail.
+            if self._reporter.has_damage and tail.last.header.number:
+                await self._reporter.send(tail.last.header.time_us, self._keep_us)
         # The base of a failed attempt can be reused until another segment is appended.
         has_base = self._new is not None and self._new.base.first_segment == tail.number
         if tail.problem and not has_base:
@@ -249,12 +259,14 @@ class Follower:
             self._tail, self._oldest, self._earlier_cut = appended, 0, cut
             if self._new is new:  # otherwise `renew_base` finished during the write
                 self._new = None
+            if 0 < tail.last.header.time_us < header.since_us:
+                self._reporter.add_gap(tail.last.header.time_us, header.since_us)
             if header.since_us != tail.last.header.time_us and not tail.problem:
                 times = f"{time_text(tail.last.header.time_us)} and {time_text(header.time_us)}"
                 self._options.report("warning", f"a clock was set between the saves at {times}")
         elif self._earlier_cut is None:
             self._earlier_cut = cut
-        await self._feed.record(cut.time_us, self._options.interval_seconds)
+        await self._reporter.send(cut.time_us, self._keep_us)
         return True
 
     async def _update_keep(self) -> None:
@@ -306,30 +318,35 @@ class Follower:
 
     async def _save_base(self) -> NewBase:
         base = ArchiveBase(first_segment=self._tail.number, time_us=time.time_ns() // 1000)
-        archive = self._archive
         async with self._saving:
             with (
                 scratch_errors(None),
                 tempfile.TemporaryFile() as file,
                 self._options.progress("saving") as show,
             ):
-                saved = await self._client.backup(file, progress=lambda _, n: show("", n, None))
-                base.revisions.extend(revision for _, revision in saved.revisions)
-                ends = [SegmentGroup(through=revision) for revision in base.revisions]
-                await self._feed.add_digests(ends)
-                show("uploading", saved.size_bytes, None)
-                added = await in_daemon_thread(
-                    lambda: archive.add("bases", base.first_segment, file, saved.checksum)
-                )
-                base.file.CopyFrom(added)
-                try:
-                    await in_daemon_thread(lambda: archive.verify(base, show))
-                except ArchiveError:
-                    await self._discard(base)
-                    raise
+                async with saving_backup(
+                    self._client._caller, file, lambda _, size_bytes: show("", size_bytes, None)
+                ) as saved:
+                    base.revisions.extend(revision for _, revision in saved.revisions)
+                    ends = [SegmentGroup(through=revision) for revision in base.revisions]
+                    await self._feed.add_digests(ends)
+                    show("uploading", saved.size_bytes, None)
+                    await self._upload(base, file, saved.checksum, show)
         size = human_size(saved.size_bytes)
         self._options.report("base", f"saved the full backup {base.file.name}, {size}")
         return NewBase(base, list(base.revisions), ends)
+
+    async def _upload(self, base: ArchiveBase, file: BinaryIO, checksum: bytes, show: Show) -> None:
+        """Store and verify `file`, and make it the file of `base`."""
+        archive = self._archive
+        base.file.CopyFrom(
+            await in_daemon_thread(lambda: archive.add("bases", base.first_segment, file, checksum))
+        )
+        try:
+            await in_daemon_thread(lambda: archive.verify(base, show))
+        except ArchiveError:
+            await self._discard(base)
+            raise
 
     async def _keep_maintaining(self) -> NoReturn:
         while True:
@@ -359,6 +376,7 @@ class Follower:
             self._new = new
             arguments = self._archive, last, new.base, new.revisions
             if problem := await in_daemon_thread(lambda: replay_problem(*arguments)):
+                self._reporter.add_damage(problem)
                 self._options.report("warning", f"{problem}; later times are not affected")
 
     async def expire(self) -> None:
@@ -382,9 +400,13 @@ class Follower:
     async def _choose_oldest(self, numbers: list[int]) -> None:
         await self._update_keep()
         keep_us = self._keep_us
-        self._oldest = await in_daemon_thread(
-            lambda: oldest_needed(self._archive, keep_us, numbers)
-        )
+        try:
+            self._oldest = await in_daemon_thread(
+                lambda: oldest_needed(self._archive, keep_us, numbers)
+            )
+        except Damaged as damage:
+            self._reporter.add_damage(str(damage))
+            raise
 
     async def _delete_before(self, oldest: int, numbers: list[int]) -> None:
         try:

@@ -41,6 +41,8 @@ class Tail:
     number: int
     last: Segment
     problem: str = ""
+    is_damaged: bool = False
+    """Whether the `problem` is a missing or corrupt object."""
 
     @classmethod
     def read(cls, archive: Archive, numbers: list[int] | None = None) -> "Tail":
@@ -49,13 +51,20 @@ class Tail:
         number, last = max(numbers, default=0) + 1, archive.first_readable(reversed(numbers))
         if last is None:
             none = Segment(SegmentHeader(oldest_segment=1), b"", 0, [])
+            if numbers:
+                return cls(number, none).damaged(f"all segments of {archive.location} are corrupt")
             return cls(number, none, f"{archive.location} has no backup yet")
         base, intact = last.header.base, {one for one in numbers if one <= last.header.number}
         lost = next(
             (segment_name(n) for n in range(base.first_segment, number) if n not in intact), ""
         )
         lost = lost if archive.exists(base.file.name) else base.file.name
-        return cls(number, last, lost and f"{archive.location}/{lost} is missing or corrupt")
+        tail = cls(number, last)
+        return tail.damaged(f"{archive.location}/{lost} is missing or corrupt") if lost else tail
+
+    def damaged(self, damage: str) -> "Tail":
+        """Return this tail with the problem `damage`."""
+        return Tail(self.number, self.last, damage, is_damaged=True)
 
     def refreshed(self, archive: Archive) -> "Tail":
         """Return the current tail. Another follower may have appended, or a user deleted."""

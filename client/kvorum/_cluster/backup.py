@@ -53,6 +53,7 @@ from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.durability import full_sync
 from kvorum_proto.staged_file import staged_file
+from kvorum_proto.threads import in_daemon_thread
 from kvorum_proto.wire.backup_file import BackupWriter, checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 
@@ -113,6 +114,7 @@ class BackupMethods(KeyValue):
         source: str = "",
         without: Collection[int] = (),
         progress: Callable[[int, int], None] | None = None,
+        store: Callable[[], object] | None = None,
         timeout: Duration | None = None,
     ) -> BackupSummary:
         """Write a consistent snapshot of the whole cluster to a file.
@@ -129,6 +131,8 @@ class BackupMethods(KeyValue):
             without: The numbers (`Partition.group`) of permanently lost partitions. These
                 partitions are saved as empty, and the file is marked as partial.
             progress: Called with the number of items and bytes written so far.
+            store: A plain function that is called in a thread when the file is complete, for
+                example to upload it. If it raises, the nodes do not record the backup's time.
             timeout: The timeout in seconds for each request, not for the whole backup. A node
                 always gets at least 15 seconds to send the next chunk of data.
 
@@ -151,7 +155,24 @@ class BackupMethods(KeyValue):
             assert summary.size_bytes == len(file.getvalue())
         """
         async with _writing(file) as opened:
-            return await _Backup(self._caller, opened, source, without, progress, timeout).run()
+            backup = _Backup(self._caller, opened, source, without, progress, timeout)
+            summary = await backup.run()
+        if store is not None:
+            await in_daemon_thread(store)
+        await backup.confirm()
+        return summary
+
+
+@contextlib.asynccontextmanager
+async def saving_backup(
+    caller: Caller, file: BackupFile, progress: Callable[[int, int], None]
+) -> AsyncIterator[BackupSummary]:
+    """Write the base of an archive to `file`, with the remaining time of each key with a TTL. The
+    nodes record the backup's time only if the block succeeds.
+    """
+    backup = _Backup(caller, file, "", (), progress, None, with_remaining=True)
+    yield await backup.run()
+    await backup.confirm()
 
 
 @contextlib.asynccontextmanager
@@ -181,7 +202,9 @@ async def stream_backup(
     caller: Caller, file: BackupFile, drain: Callable[[], Awaitable[None]]
 ) -> None:
     """Write a backup to `file`, and await `drain` after each chunk, for flow control."""
-    await _Backup(caller, file, "", (), None, None, drain).run()
+    backup = _Backup(caller, file, "", (), None, None, drain)
+    await backup.run()
+    await backup.confirm()
 
 
 class _Backup:
@@ -196,8 +219,11 @@ class _Backup:
         progress: Callable[[int, int], None] | None,
         timeout: Duration | None,
         drain: Callable[[], Awaitable[None]] | None = None,
+        *,
+        with_remaining: bool = False,
     ) -> None:
         self._drain = drain
+        self._with_remaining = with_remaining
         self._caller = caller
         self._file = file
         self._writer = BackupWriter(file.write)
@@ -209,6 +235,7 @@ class _Backup:
         self._cluster_id = b""
         self._revisions: list[tuple[int, int]] = []
         self._items = 0
+        self._unconfirmed: list[_Opened] = []
 
     async def run(self) -> BackupSummary:
         """Write a snapshot of every partition to the backup file, then the checksum, and return a
@@ -236,7 +263,7 @@ class _Backup:
         # A full disk must fail the backup before the nodes record it as complete.
         if isinstance(self._file, io.IOBase):
             self._file.flush()
-        await all_of(self._confirm(one) for one in views.values() if one.start.awaits_confirmation)
+        self._unconfirmed = [one for one in views.values() if one.start.awaits_confirmation]
         return BackupSummary(
             self._cluster_id,
             self._items,
@@ -244,6 +271,10 @@ class _Backup:
             tuple(self._revisions),
             checksum,
         )
+
+    async def confirm(self) -> None:
+        """Make the nodes record the backup's time. Call this when the file is stored durably."""
+        await all_of(map(self._confirm, self._unconfirmed))
 
     async def _find(self, groups: Sequence[int]) -> dict[int, str]:
         """Return the source address of each of `groups`, waiting for elections if necessary. Raise
@@ -356,7 +387,12 @@ class _Backup:
         If the node rejects the request, raise the error that it returned. Raise `Unavailable` if
         the node cannot be reached.
         """
-        request = BackupRequest(group=group, revision_min=revision_min, can_confirm=True)
+        request = BackupRequest(
+            group=group,
+            revision_min=revision_min,
+            can_confirm=True,
+            with_remaining=self._with_remaining,
+        )
         message = request.SerializeToString()
         stream = responses(self._caller.environment.dial, endpoint, "Cluster/Backup", message)
         await stack.enter_async_context(contextlib.aclosing(stream))

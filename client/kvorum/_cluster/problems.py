@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from kvorum._cluster.archives import archive_problems
 from kvorum._cluster.limit_usage import limit_problems
 from kvorum._types import (
     ClusterStatus,
@@ -18,7 +19,6 @@ from kvorum._types import (
     Severity,
 )
 from kvorum_proto.agreement import VOTERS_MAX
-from kvorum_proto.net.certificate_expiry import describe_remaining
 
 CATALOG_GROUP = 0
 LAG_MAX = 1000
@@ -30,8 +30,6 @@ Other nodes may consider a stalled node dead after the election timeout, which i
 default.
 """
 FREE_BYTES_MIN = 1 << 30
-ARCHIVE_INTERVALS_MAX, ARCHIVE_GRACE_SECONDS = 3, 60
-"""The tolerated lag of continuous backup. The alert KvorumArchiveLags uses the same sum."""
 SEVERITIES = ("critical", "warning", "note")
 
 
@@ -68,7 +66,7 @@ def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
         *(problem for node in cluster.nodes for problem in _of_node(node, cluster.nodes)),
         *_of_connections(cluster.nodes),
         *limit_problems(cluster),
-        *_of_archive(cluster),
+        *archive_problems(cluster),
         *_of_zones(cluster),
         *_of_unused_members(cluster),
         *_of_versions(cluster.nodes),
@@ -300,32 +298,6 @@ def _of_connections(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
             "warning",
             f"{one} and {other} both respond, but have no connection to each other",
             "check the firewalls between them and the addresses in 'kvorum member list'",
-        )
-
-
-def archive_lag(cluster: ClusterStatus) -> tuple[float | None, float]:
-    """Return the lag and the interval of continuous backup, according to the newest catalog."""
-    reports = [
-        (one.applied, node)
-        for node in cluster.nodes
-        for one in node.groups
-        if one.group == CATALOG_GROUP
-    ]
-    if not reports:
-        return None, 0.0
-    _, node = max(reports, key=lambda report: report[0])
-    return node.archive_lag_seconds, node.archive_interval_seconds
-
-
-def _of_archive(cluster: ClusterStatus) -> Iterator[Problem]:
-    lag, interval = archive_lag(cluster)
-    if lag is not None and lag > ARCHIVE_INTERVALS_MAX * interval + ARCHIVE_GRACE_SECONDS:
-        yield Problem(
-            "warning",
-            f"the continuous backup is {describe_remaining(lag)} behind; a restore would lose the "
-            "writes of that period",
-            "check that 'kvorum backup follow' is running, and read its log; if you no longer use "
-            "it, run 'kvorum backup unfollow'",
         )
 
 

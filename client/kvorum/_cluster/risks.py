@@ -6,7 +6,7 @@ This module does no I/O. See `problems.py` for problems that already affect the 
 
 from collections.abc import Iterator
 
-from kvorum._cluster.problems import archive_lag
+from kvorum._cluster.archives import archives_of
 from kvorum._types import ClusterStatus, NodeStatus, Problem
 from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
@@ -199,7 +199,7 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
 
 def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
     """Yield a warning if any partition has never been backed up, or not recently."""
-    if archive_lag(cluster)[0] is not None:
+    if archives_of(cluster):
         return  # `problems_of` reports an outdated archive
     saved: dict[int, float] = {}
     for node in cluster.nodes:

@@ -12,6 +12,7 @@ from kvorum._errors import PermissionDenied, Unauthenticated, Unavailable
 from kvorum._io.channel import Dial, PinnedEndpoint, failure_of, request
 from kvorum._types import (
     Activity,
+    ArchiveStatus,
     ClusterStatus,
     GroupStatus,
     LimitUsage,
@@ -64,6 +65,10 @@ def _group(message: wire.GroupStatus) -> GroupStatus:
         transactions=message.transactions,
         backup_at=message.backup_at,
         history_since=message.history_since,
+        history_bytes=message.history_bytes,
+        undo_budget_bytes=message.undo_budget_bytes,
+        undo_age_seconds=message.undo_age_seconds,
+        undo_reach_seconds=message.undo_reach_seconds,
         spare_voters=message.spare_voters if message.HasField("spare_voters") else None,
     )
 
@@ -101,6 +106,17 @@ def _limit(node: str, message: wire.LimitUsage) -> LimitUsage:
     used = message.used if message.HasField("used") else None
     group = message.group if message.HasField("group") else None
     return LimitUsage(message.name, message.limit, used, node, group)
+
+
+def _archive(message: wire.ArchiveStatus) -> ArchiveStatus:
+    return ArchiveStatus(
+        message.location,
+        message.lag_seconds,
+        message.interval_seconds,
+        message.damage,
+        message.gap_start,
+        message.gap_end,
+    )
 
 
 def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
@@ -157,6 +173,7 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         limits=tuple(_limit(message.name, one) for one in message.limits),
         archive_lag_seconds=message.archive_lag_seconds if has_archive else None,
         archive_interval_seconds=message.archive_interval_seconds,
+        archives=tuple(map(_archive, message.archives)),
     )
 
 

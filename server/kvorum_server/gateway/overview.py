@@ -20,7 +20,8 @@ from kvorum import (
     fault_tolerance_of,
     problems_of,
 )
-from kvorum._cluster.problems import archive_lag, groups_without_quorum
+from kvorum._cluster.archives import archives_of
+from kvorum._cluster.problems import groups_without_quorum
 from kvorum._undo.reach import undo_since
 
 CATALOG_GROUP = 0
@@ -66,6 +67,7 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
     first = next(iter(status.nodes), None)
     members = {member.identity: member for node in status.nodes for member in node.members}
     without_quorum = groups_without_quorum(status)
+    archives = archives_of(status)
     nodes = [
         _node(member, status_by_node.get(identity), status, without_quorum)
         for identity, member in members.items()
@@ -77,7 +79,8 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
         "level": first.level if first else 0,
         "fault_tolerance": dataclasses.asdict(fault_tolerance_of(status)),
         "undo_since": undo_since(status.nodes),
-        "archive_lag_seconds": archive_lag(status)[0],
+        "archive_lag_seconds": max((one.lag_seconds for one in archives), default=None),
+        "archives": [dataclasses.asdict(one) for one in archives],
         "problems": [
             {"severity": one.severity, "text": one.text, "remedy": one.remedy}
             for one in problems_of(status)

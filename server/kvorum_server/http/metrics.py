@@ -17,7 +17,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from kvorum_proto.cluster_pb2 import GroupStatus, StatusResponse
+from kvorum_proto.cluster_pb2 import ArchiveStatus, GroupStatus, StatusResponse
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.etcd.api import EtcdApi, streaming_of
 from kvorum_server.etcd.errors import EtcdError
@@ -247,17 +247,33 @@ def _partition_metrics(status: StatusResponse) -> Iterator[Metric]:
 
 
 def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:
-    lag = GaugeMetricFamily(
-        "kvorum_archive_lag_seconds", "Age of the newest state in the continuous backup."
+    gauges: tuple[tuple[str, str, Callable[[ArchiveStatus], float]], ...] = (
+        (
+            "lag_seconds",
+            "Age of the newest state in the continuous backup.",
+            lambda archive: archive.lag_seconds,
+        ),
+        (
+            "interval_seconds",
+            "Expected time between updates of the continuous backup.",
+            lambda archive: archive.interval_seconds,
+        ),
+        (
+            "damaged",
+            "1 if the follower has found a missing or corrupt object within the retention.",
+            lambda archive: bool(archive.damage),
+        ),
+        (
+            "gap_timestamp_seconds",
+            "Unix time at which the last gap within the retention ended; 0 if there is none.",
+            lambda archive: archive.gap_end,
+        ),
     )
-    interval = GaugeMetricFamily(
-        "kvorum_archive_interval_seconds", "Expected time between updates of the continuous backup."
-    )
-    if status.HasField("archive_lag_seconds"):
-        lag.add_metric((), status.archive_lag_seconds)
-        interval.add_metric((), status.archive_interval_seconds)
-    yield lag
-    yield interval
+    for name, text, value in gauges:
+        family = GaugeMetricFamily(f"kvorum_archive_{name}", text, labels=("archive",))
+        for archive in status.archives:
+            family.add_metric((archive.location,), float(value(archive)))
+        yield family
 
 
 def _limit_metrics(status: StatusResponse) -> Iterator[Metric]:

@@ -94,19 +94,29 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
     _add_storage_quota(status, node)
     _add_security(status, node)
     _add_limits(status, node)
-    add_archive_lag(status, manager)
+    add_archives(status, manager)
     return status
 
 
-def add_archive_lag(status: StatusResponse, manager: "ReplicaManager") -> None:
-    """Add the lag of continuous backup at ``status.wall_time``, if there is an archive."""
+def add_archives(status: StatusResponse, manager: "ReplicaManager") -> None:
+    """Add the state of each continuous backup at ``status.wall_time``."""
     catalog = manager.directory.catalog
-    if catalog is None or (report := catalog.archive) is None:
+    if catalog is None or not catalog.archives.by_location:
         return
-    # A wrong clock can put `time_us` in the future, but it does not affect the log time.
-    report_age = (manager.replicas[CATALOG_GROUP].log_time - report.log_time) / 1000
-    status.archive_lag_seconds = max(0.0, report_age, status.wall_time - report.time_us / 1e6)
-    status.archive_interval_seconds = report.interval_seconds
+    for location, report in sorted(catalog.archives.by_location.items()):
+        # A wrong clock can put `time_us` in the future, but it does not affect the log time.
+        report_age = (manager.replicas[CATALOG_GROUP].log_time - report.log_time) / 1000
+        status.archives.add(
+            location=location,
+            lag_seconds=max(0.0, report_age, status.wall_time - report.time_us / 1e6),
+            interval_seconds=report.interval_seconds,
+            damage=report.damage,
+            gap_start=report.gap_start_us / 1e6,
+            gap_end=report.gap_end_us / 1e6,
+        )
+    worst = max(status.archives, key=lambda one: one.lag_seconds / one.interval_seconds)
+    status.archive_lag_seconds = worst.lag_seconds
+    status.archive_interval_seconds = worst.interval_seconds
 
 
 def _add_limits(status: StatusResponse, node: "Node") -> None:

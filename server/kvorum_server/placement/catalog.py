@@ -37,7 +37,6 @@ from kvorum_proto.command_pb2 import (
     User,
 )
 from kvorum_proto.levels import (
-    ARCHIVE_LEVEL,
     BACKUP_TIMES_LEVEL,
     BOOTSTRAP_LEVEL,
     EXPECTED_FIRST_LEVEL,
@@ -63,6 +62,7 @@ from kvorum_server.cluster_limits import (
     with_stored,
 )
 from kvorum_server.config import Config
+from kvorum_server.placement.archive_reports import ArchiveReports
 from kvorum_server.placement.bootstrap import catalog_voters, with_cluster_settings
 from kvorum_server.placement.roster import Roster
 from kvorum_server.state_machine import (
@@ -156,7 +156,7 @@ class CatalogMachine:
         self._meta, self._level, self.roster, self.accounts = self._load()
         self.backups = self._load_backups()
         """The Unix time of each partition's last backup."""
-        self.archive = self._load_archive()
+        self.archives = ArchiveReports(space, overlay)
         self._restored_versions = {
             one.number: one.password_version for one in bootstrap.users.users
         }
@@ -304,16 +304,8 @@ class CatalogMachine:
         return None
 
     def _check_archive(self, command: RecordArchive) -> Error | None:
-        if self._level < ARCHIVE_LEVEL:
-            return _invalid(
-                f"continuous backup requires feature level {ARCHIVE_LEVEL}, but this cluster has "
-                f"{self._level}; upgrade all nodes, then run 'kvorum cluster level {ARCHIVE_LEVEL}'"
-            )
-        if command.time_us and not 0 < command.interval_seconds < math.inf:
-            return _invalid(
-                f"interval_seconds is {command.interval_seconds}; it must be positive and finite"
-            )
-        return None
+        problem = self.archives.problem(command, self._level)
+        return _invalid(problem) if problem else None
 
     def _limits_problem(self, limits: Mapping[str, int]) -> str | None:
         if self._level < RAISED_LIMITS_LEVEL:
@@ -409,16 +401,7 @@ class CatalogMachine:
     def _record_archive(self, command: RecordArchive, log_time: int) -> Error | None:
         if error := self._check_archive(command):
             return error
-        key = self._key(Table.ARCHIVE, b"")
-        if not command.time_us:
-            self.archive = None
-            self._overlay.delete(key)
-            return None
-        # An earlier time also replaces the report, because the later one may be from a wrong clock.
-        self.archive = RecordArchive(
-            time_us=command.time_us, interval_seconds=command.interval_seconds, log_time=log_time
-        )
-        self._overlay.put(key, self.archive.SerializeToString(deterministic=True))
+        self.archives.record(command, self._level, log_time)
         return None
 
     def _renew_tokens(self, renewals: Iterable[TokenRenewal]) -> None:
@@ -681,7 +664,8 @@ class CatalogMachine:
         assert roster == self.roster, "the roster differs from the rows"
         assert accounts == self.accounts, "the accounts differ from the rows"
         assert self._load_backups() == self.backups, "the backup times differ from the rows"
-        assert self._load_archive() == self.archive, "the archive's report differs from its row"
+        archives = ArchiveReports(self._space, self._overlay).by_location
+        assert archives == self.archives.by_location, "the archives' reports differ from the rows"
         roster.check_invariants()
         accounts.check_invariants()
         supported = min((member.supported_level for member in self.members()), default=level)
@@ -757,10 +741,6 @@ class CatalogMachine:
 
     def _load_backups(self) -> dict[GroupId, float]:
         return {one.group: one.at for one in map(RecordBackup.FromString, self._scan(Table.BACKUP))}
-
-    def _load_archive(self) -> RecordArchive | None:
-        row = self._overlay.get(self._key(Table.ARCHIVE, b""))
-        return None if row is None else RecordArchive.FromString(row)
 
     def _scan(self, table: Table) -> Iterator[bytes]:
         start, end = table_prefix(self._space, table), table_end(self._space, table)

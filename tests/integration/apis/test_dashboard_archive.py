@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 from playwright.async_api import expect
 
-from kvorum._cluster.archive_lag import record_archive
+from kvorum._cluster.archives import record_archive
+from kvorum_proto.command_pb2 import RecordArchive
 from tests.integration.support.browser import chromium
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, running_cluster
 
@@ -20,11 +21,15 @@ async def test_dashboard_shows_archive_lag_until_the_report_is_deleted(tmp_path:
         running_cluster(tmp_path, 1) as cluster,
         cluster.client() as kv,
     ):
-        await record_archive(kv._caller, int((time.time() - 3 * 3600) * 1e6), 10)
+        for location, lag_seconds in (("/old", 3 * 3600), ("/new", 0)):
+            time_us = int((time.time() - lag_seconds) * 1e6)
+            report = RecordArchive(location=location, time_us=time_us, interval_seconds=10)
+            await record_archive(kv._caller, report)
         page = await browser.new_page()
         await page.goto(f"http://{cluster.nodes[0].address}/")
-        await expect(page.locator("#archive")).to_contain_text("Continuous backup: 3")
-        await expect(page.locator("#problems")).to_contain_text("backup is 3 hours behind")
-        await record_archive(kv._caller, 0, 0)
+        await expect(page.locator("#archive")).to_contain_text("Continuous backup to /old: 3")
+        await expect(page.locator("#archive")).to_contain_text("Continuous backup to /new")
+        await expect(page.locator("#problems")).to_contain_text("backup to /old is 3 hours behind")
+        await record_archive(kv._caller, RecordArchive())
         await expect(page.locator("#archive")).to_be_empty()
         assert "backup" not in await page.locator("#problems").inner_text()

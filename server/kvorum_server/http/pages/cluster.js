@@ -30,6 +30,9 @@ function transactionTable({ transactions, transactions_refusal: denial }) {
   ]));
 }
 
+const archiveLag = ({ location: where, lag_seconds: lag }) =>
+  `Continuous backup${where ? ` to ${where}` : ""}: ${duration(lag)} behind.`;
+
 const undoReach = ({ undo_since: since }) => (since ? ` Undo reaches back to ${since}.` : "");
 
 function show(cluster) {
@@ -43,8 +46,7 @@ function show(cluster) {
   byId("cluster").className = "";
   showProblems(cluster.problems);
   byId("tolerance").textContent = `Fault tolerance: ${cluster.fault_tolerance.text}.${undoReach(cluster)}`;
-  const lag = cluster.archive_lag_seconds ?? null;
-  byId("archive").textContent = lag === null ? "" : `Continuous backup: ${duration(lag)} behind.`;
+  byId("archive").textContent = (cluster.archives ?? []).map(archiveLag).join(" ");
   showNodes(cluster.nodes);
   showPartitions(cluster.partitions, cluster.nodes.map((node) => node.name));
   update(byId("transactions"), transactionTable(cluster));

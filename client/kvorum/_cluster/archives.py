@@ -1,0 +1,84 @@
+"""Report the state of an archive to the cluster, and derive problems from the reports."""
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import replace
+
+from kvorum._core.results import DONE
+from kvorum._core.routing import CATALOG_GROUP
+from kvorum._io.caller import Caller
+from kvorum._types import ArchiveStatus, ClusterStatus, Problem
+from kvorum_proto.command_pb2 import CommandBatch, RecordArchive, Submission
+from kvorum_proto.net.certificate_expiry import describe_remaining
+from kvorum_proto.times import from_microseconds
+
+LAG_INTERVALS_MAX, LAG_GRACE_SECONDS = 3, 60
+"""The tolerated lag. The alert KvorumArchiveLags uses the same sum."""
+GAP_WARNING_SECONDS = 86_400
+"""An older gap is only a note, because it cannot be filled. KvorumArchiveGap uses the same age."""
+
+
+async def record_archive(caller: Caller, report: RecordArchive) -> None:
+    """Store `report` in the catalog."""
+    await caller.table("record_archive", None)
+    batch = CommandBatch(submissions=[Submission(record_archive=report)])
+    route = caller.dispatcher.route(CATALOG_GROUP)
+    done = replace(DONE, request="record_archive")
+    await caller.finish(caller.start_idempotent(route, batch, done, None))
+
+
+def archives_of(cluster: ClusterStatus) -> tuple[ArchiveStatus, ...]:
+    """Return the archives according to the newest replica of the catalog."""
+    replicas = [
+        (one.applied, node)
+        for node in cluster.nodes
+        for one in node.groups
+        if one.group == CATALOG_GROUP
+    ]
+    if not replicas:
+        return ()
+    _, node = max(replicas, key=lambda replica: replica[0])
+    if node.archives or node.archive_lag_seconds is None:
+        return node.archives
+    # A node of release 0.5 has only these fields.
+    return (ArchiveStatus("", node.archive_lag_seconds, node.archive_interval_seconds),)
+
+
+def archive_problems(cluster: ClusterStatus) -> Iterator[Problem]:
+    """Yield the lag, the damage and the gap of each archive."""
+    now = max((node.wall_time for node in cluster.nodes), default=0.0)
+    for archive in archives_of(cluster):
+        yield from _problems(archive, now)
+
+
+def _problems(archive: ArchiveStatus, now: float) -> Iterator[Problem]:
+    subject, argument = "the continuous backup", ""
+    if archive.location:
+        subject, argument = f"{subject} to {archive.location}", f" {shlex.quote(archive.location)}"
+    if archive.lag_seconds > LAG_INTERVALS_MAX * archive.interval_seconds + LAG_GRACE_SECONDS:
+        yield Problem(
+            "warning",
+            f"{subject} is {describe_remaining(archive.lag_seconds)} behind; a restore would lose "
+            "the writes of that period",
+            "check that 'kvorum backup follow' is running, and read its log; if you no longer use "
+            f"it, run 'kvorum backup unfollow{argument}'",
+        )
+    inspect = f"'kvorum backup inspect{argument}' lists the times that can be restored"
+    dismiss = f"'kvorum backup unfollow{argument}' dismisses this report"
+    if archive.damage:
+        yield Problem(
+            "warning",
+            f"{subject} is damaged: {archive.damage}",
+            f"check the storage; {inspect}, and {dismiss}",
+        )
+    if archive.gap_end:
+        start, end = (_time_text(one) for one in (archive.gap_start, archive.gap_end))
+        yield Problem(
+            "warning" if now - archive.gap_end < GAP_WARNING_SECONDS else "note",
+            f"{subject} cannot restore the times from {start} to {end}",
+            f"the log of 'kvorum backup follow' names the cause; {inspect}, and {dismiss}",
+        )
+
+
+def _time_text(seconds: float) -> str:
+    return from_microseconds(round(seconds * 1e6)).isoformat(timespec="seconds")

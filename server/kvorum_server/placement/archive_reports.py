@@ -1,0 +1,90 @@
+"""The catalog's table of continuous backups: the last report of each archive's follower.
+
+A follower has no local state, so it reports damage or a gap only once. The row keeps them until
+they leave the archive's retention, or until ``kvorum backup unfollow`` deletes the row.
+"""
+
+import math
+
+from kvorum_proto.command_pb2 import RecordArchive
+from kvorum_proto.levels import ARCHIVE_LEVEL, ARCHIVE_REPORTS_LEVEL
+from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.rows import Table, table_end, table_prefix
+
+ARCHIVES_MAX = 32
+"""A further archive replaces the oldest report, because a rejection would stall its follower."""
+REPORT_BYTES_MAX = 16_384
+UNNAMED = ""
+"""The location of every report below level 8, and of the reports of release 0.5."""
+
+
+class ArchiveReports:
+    """Holds the reports `by_location`, and keeps their rows up to date."""
+
+    def __init__(self, space: int, overlay: Overlay) -> None:
+        self._overlay = overlay
+        self._prefix = table_prefix(space, Table.ARCHIVE)
+        rows = overlay.scan(self._prefix, table_end(space, Table.ARCHIVE))
+        reports = [RecordArchive.FromString(row) for _, row in rows]
+        self.by_location: dict[str, RecordArchive] = {one.location: one for one in reports}
+
+    def problem(self, command: RecordArchive, level: int) -> str | None:
+        """Return why `command` must be rejected, or None."""
+        if level < ARCHIVE_LEVEL:
+            return (
+                f"continuous backup requires feature level {ARCHIVE_LEVEL}, but this cluster has "
+                f"{level}; upgrade all nodes, then run 'kvorum cluster level {ARCHIVE_LEVEL}'"
+            )
+        if command.time_us and not 0 < command.interval_seconds < math.inf:
+            return f"interval_seconds is {command.interval_seconds}; it must be positive and finite"
+        if level < ARCHIVE_REPORTS_LEVEL:
+            return None
+        if command.ByteSize() > REPORT_BYTES_MAX:
+            return f"the report has {command.ByteSize()} bytes; the limit is {REPORT_BYTES_MAX}"
+        if command.location and not command.time_us and command.location not in self.by_location:
+            known = ", ".join(location or "an unnamed one" for location in sorted(self.by_location))
+            return f"the cluster has no report of the archive {command.location}; " + (
+                f"give one of its archives ({known}), or none for all" if known else "it has none"
+            )
+        return None
+
+    def record(self, command: RecordArchive, level: int, log_time: int) -> None:
+        """Apply a `command` that has no `problem`."""
+        location = command.location if level >= ARCHIVE_REPORTS_LEVEL else UNNAMED
+        if not command.time_us:
+            for retired in [location] if location else list(self.by_location):
+                self._delete(retired)
+            return
+        # An earlier time also replaces the report, because the later one may be from a wrong clock.
+        report = RecordArchive(
+            time_us=command.time_us,
+            interval_seconds=command.interval_seconds,
+            log_time=log_time,
+            location=location,
+        )
+        if location:
+            if location not in self.by_location and UNNAMED in self.by_location:
+                # That report is probably of the same archive, from before the upgrade. Otherwise
+                # its follower sends it again.
+                self._delete(UNNAMED)
+            _add_findings(report, command, self.by_location.get(location, command))
+        if location not in self.by_location and len(self.by_location) >= ARCHIVES_MAX:
+            self._delete(min((one.log_time, name) for name, one in self.by_location.items())[1])
+        self.by_location[location] = report
+        row = report.SerializeToString(deterministic=True)
+        self._overlay.put(self._prefix + location.encode(), row)
+
+    def _delete(self, location: str) -> None:
+        del self.by_location[location]
+        self._overlay.delete(self._prefix + location.encode())
+
+
+def _add_findings(report: RecordArchive, command: RecordArchive, previous: RecordArchive) -> None:
+    """Copy the newest damage and gap to `report`, unless they have left the retention."""
+    oldest_us = command.time_us - command.keep_us
+    source = command if command.damage else previous
+    if source.damage and source.damage_us > oldest_us:
+        report.damage, report.damage_us = source.damage, source.damage_us
+    source = command if command.gap_end_us else previous
+    if source.gap_end_us > oldest_us:
+        report.gap_start_us, report.gap_end_us = source.gap_start_us, source.gap_end_us
