@@ -51,6 +51,7 @@ async def measure(
                 values[f"memory, MiB: {name}"] = (
                     resident_megabytes(cluster.nodes[0].pid) * 1e6 / MIB
                 )
+            values |= await _old_lists(next(kv for name, _, kv in nodes if name == "full history"))
             log(str(values))
             results.add(values)
         for name, cluster, kv in nodes:
@@ -85,6 +86,21 @@ async def _list(kv: AsyncClient, seconds: float) -> float:
         revision = (await kv.put("ready", "")).revision - 1
         count += len([one async for one in kv.scan(prefix="/registry/", revision=revision)])
     return count / (time.monotonic() - started)
+
+
+async def _old_lists(kv: AsyncClient) -> dict[str, float]:
+    """Time one list at the latest revision, and at revisions whose deletes the node forgot."""
+    (status,) = (await kv.cluster_status()).nodes
+    partition = next(one for one in status.groups if one.revision)
+    latest, oldest = partition.revision, max(1, partition.compacted_revision)
+    values = {}
+    # The oldest revisions are left out, because the node may compact them during the list.
+    for percent in (0, 10, 90):
+        revision, started = latest - (latest - oldest) * percent // 100, time.monotonic()
+        async for _ in kv.scan(prefix="/registry/", revision=revision):
+            pass
+        values[f"list, seconds: {percent}% of the revisions ago"] = time.monotonic() - started
+    return values
 
 
 async def _update(kv: AsyncClient, seconds: float) -> float:

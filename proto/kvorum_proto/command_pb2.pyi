@@ -1088,7 +1088,7 @@ class Get(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ..., rejects_hidden: bool = ...) -> None: ...
 
 class Range(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden", "readable_bounds")
+    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden", "readable_bounds", "allows_short_page")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -1101,6 +1101,7 @@ class Range(_message.Message):
     INCLUDES_COMPACTED_FIELD_NUMBER: _ClassVar[int]
     REJECTS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     READABLE_BOUNDS_FIELD_NUMBER: _ClassVar[int]
+    ALLOWS_SHORT_PAGE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -1113,7 +1114,8 @@ class Range(_message.Message):
     includes_compacted: bool
     rejects_hidden: bool
     readable_bounds: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ..., readable_bounds: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    allows_short_page: bool
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ..., readable_bounds: _Optional[_Iterable[bytes]] = ..., allows_short_page: bool = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
     __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision", "started_until_us")
@@ -1511,16 +1513,18 @@ class HistoryEvent(_message.Message):
     def __init__(self, item: _Optional[_Union[Item, _Mapping]] = ..., time_us: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., leases: _Optional[_Union[EventLeases, _Mapping]] = ...) -> None: ...
 
 class HistoryResult(_message.Message):
-    __slots__ = ("changes", "cursor", "compacted_revision", "log_time")
+    __slots__ = ("changes", "cursor", "compacted_revision", "log_time", "ttl_ms_min")
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     COMPACTED_REVISION_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_MIN_FIELD_NUMBER: _ClassVar[int]
     changes: _containers.RepeatedCompositeFieldContainer[HistoryEvent]
     cursor: bytes
     compacted_revision: int
     log_time: int
-    def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ...) -> None: ...
+    ttl_ms_min: int
+    def __init__(self, changes: _Optional[_Iterable[_Union[HistoryEvent, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., compacted_revision: _Optional[int] = ..., log_time: _Optional[int] = ..., ttl_ms_min: _Optional[int] = ...) -> None: ...
 
 class TimeResult(_message.Message):
     __slots__ = ("revision", "now_us", "oldest_us", "misdated_revision", "undated_revision", "earliest_revision", "latest_revision")

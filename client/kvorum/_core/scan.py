@@ -64,6 +64,15 @@ def items(
     return Paged(pages(read_page, groups, query, limit, first_pages))
 
 
+def with_short_pages(query: Query) -> Query:
+    """Return a copy of `query` whose pages may end early, even without an item. A node then needs a
+    bounded time per page, however many keys it must skip at a past revision.
+    """
+    copy = Query.FromString(query.SerializeToString())
+    copy.range.allows_short_page = True
+    return copy
+
+
 async def pages(
     read_page: ReadPage,
     groups: Sequence[int],
@@ -72,6 +81,7 @@ async def pages(
     first_pages: Sequence[ScanResult],
 ) -> AsyncIterator[list[Item]]:
     """Yield the pages of `items`."""
+    query = with_short_pages(query)
     first_pages = first_pages or [await read_page(group, query) for group in groups]
     streams = [
         _pages_of_group(read_page, group, query, page)

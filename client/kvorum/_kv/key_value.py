@@ -901,6 +901,7 @@ async def scan_groups(
     async def read_page(group: int, page: Query) -> ScanResult:
         return await caller.finish(start(group, page))
 
+    query = _scan.with_short_pages(query)
     first_pages = await caller.finish_all([start(group, query) for group in revisions])
     pages = _scan.pages(read_page, list(revisions), query, limit, first_pages)
     del first_pages  # or they would stay in memory until the scan ends

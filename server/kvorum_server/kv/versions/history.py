@@ -55,6 +55,11 @@ Pending = Callable[[int, bytes, int], bytes]
 key, revision).
 """
 
+PastRows = Iterator[tuple[bytes, bytes | None] | None]
+"""Row keys with their past versions, in scan order. The version is None if the key did not exist.
+A bare None stands for skipped data, so that a scan can pause.
+"""
+
 
 class History:
     """Reads the past versions of a group's keys."""
@@ -85,12 +90,9 @@ class History:
         past = self._resolve(view, escaped, *newest, pending)
         return None if past is None else with_value(view, self.space, current_key, past)
 
-    def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
+    def versions_at(self, view: RowSource, query: Range) -> PastRows:
         """Yield the current rows that the range of `query` had at ``query.revision``. A version
         lacks its value if that is large, and may be empty if the query only counts keys.
-
-        The iterator also yields None while it skips other data, so that the caller can pause a long
-        scan.
         """
         revision, reverse = query.revision, query.reverse
         live_rows = current_rows(view, self.space, query)
@@ -103,7 +105,8 @@ class History:
                 if mod_revision(current[1]) <= revision:
                     yield current
                 else:
-                    yield from _skipped(current[1])
+                    yield from repeat(None, len(current[1]) // ROW_BYTES)
+                    yield current[0], None
                 current = next(live_rows, None)
                 continue
             keys = []
@@ -140,17 +143,15 @@ class History:
                     if newest[1][0] == HistoryKind.POINTER:
                         yield from repeat(None, POINTER_ROWS)
                     found = self._resolve(view, escaped, *newest, None)
-            yield None if found is None else (self._current_prefix + escaped, found)
+            yield self._current_prefix + escaped, found
 
-    def recent_versions_at(
-        self, view: RowSource, query: Range, tombstone_keys: list[bytes]
-    ) -> Iterator[tuple[bytes, bytes] | None]:
-        """Like ``versions_at``, given the range's deletes after ``query.revision``. Only the keys
-        that have changed since then are looked up in the history table.
+    def recent_versions_at(self, view: RowSource, query: Range, deletes: set[bytes]) -> PastRows:
+        """Like ``versions_at``, given escaped keys of the range that include all that existed at
+        ``query.revision`` and were deleted later. Only changed keys are looked up in the history.
         """
         revision: int = query.revision
         reverse: bool = query.reverse
-        keys = {self._current_prefix + key[PREFIX_BYTES : -REVISION.size] for key in tombstone_keys}
+        keys = {self._current_prefix + escaped for escaped in deletes}
         deleted = sorted(keys, reverse=not reverse)
         for row in current_rows(view, self.space, query):
             key, version = row
@@ -166,18 +167,17 @@ class History:
                 yield key, b""
             elif existed or key in keys:
                 yield from self._past_row(view, key, revision)
+            else:
+                yield key, None
         while deleted:
             yield from self._past_row(view, deleted.pop(), revision)
 
-    def _past_row(
-        self, view: RowSource, row_key: bytes, revision: int
-    ) -> Iterator[tuple[bytes, bytes] | None]:
+    def _past_row(self, view: RowSource, row_key: bytes, revision: int) -> PastRows:
         yield from repeat(None, POINTER_ROWS)
         escaped = row_key[PREFIX_BYTES:]
         newest = self._newest(view, escaped, revision)
         version = None if newest is None else self._resolve(view, escaped, *newest, None)
-        if version is not None:
-            yield row_key, version
+        yield row_key, version
 
     def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
         """Look up a key's newest past version at or below `revision`. Return its storage row as

@@ -15,12 +15,10 @@ from typing import Final
 
 from kvorum_proto.command_pb2 import EtcdItem, Item, Range, Result
 from kvorum_server.config import Config
-from kvorum_server.kv.versions.history import History, current_rows
 from kvorum_server.kv.versions.large_values import Values
 from kvorum_server.kv.versions.mvcc import fill_item
-from kvorum_server.kv.versions.recent_deletes import RecentDeletes
-from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
-from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
+from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot
+from kvorum_server.storage.rows import PREFIX_BYTES, unescape
 from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 
 Rows = Iterator[tuple[bytes, bytes] | None]
@@ -36,17 +34,6 @@ MARK_KEYS: Final = 256
 """The number of keys between two marks of a count."""
 
 COUNTS_MAX: Final = 8
-
-
-def range_rows(view: RowSource, history: History, deletes: RecentDeletes, query: Range) -> Rows:
-    """Return the rows in the range of `query` at ``query.revision``, or now if that is 0."""
-    if not query.revision:
-        return current_rows(view, history.space, query)
-    start, end = table_range(history.space, Table.HISTORY, query.key, query.range_end)
-    deleted = deletes.after(query.revision, start, end)
-    if deleted is None:
-        return history.versions_at(view, query)
-    return history.recent_versions_at(view, query, deleted)
 
 
 class Marks:
@@ -186,6 +173,10 @@ class Page:
                 return max(1, len(version))
         self._response.next_key = key
         return 0
+
+    def end_before(self, row_key: bytes) -> None:
+        """Set ``next_key`` although the page is not full."""
+        self._response.next_key = unescape(row_key[PREFIX_BYTES:])
 
     def finish(self) -> None:
         """Set the count in the result."""

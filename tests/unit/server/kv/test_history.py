@@ -69,7 +69,9 @@ def test_past_range_matches_versions_of_its_keys(engine: Engine, seed: int) -> N
             if start <= key < end
             and (version := history.version_at(engine, key, revision)) is not None
         ]
-        assert [found for found in history.versions_at(engine, query) if found] == expected
+        assert [
+            found for found in history.versions_at(engine, query) if found and found[1]
+        ] == expected
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -84,6 +86,6 @@ def test_scan_cost_is_bounded_for_frequently_written_key(engine: Engine, reverse
         view = CountedView(engine)
         query = Range(key=b"a", range_end=b"d", revision=revision, reverse=reverse)
         steps = list(History(SPACE).versions_at(view, query))
-        assert len([found for found in steps if found]) == (1 if revision == 2 else 3)
+        assert len([found for found in steps if found and found[1]]) == (1 if revision == 2 else 3)
         assert view.rows < 2 * WALKED_MAX
         assert len(steps) < 4 * WALKED_MAX
