@@ -7,7 +7,8 @@ This module does no I/O. See `problems.py` for problems that already affect the 
 from collections.abc import Iterator
 
 from kvorum._cluster.archives import archives_of
-from kvorum._types import ClusterStatus, NodeStatus, Problem
+from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, Problem
+from kvorum_proto.amounts import human_size
 from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 
@@ -25,6 +26,8 @@ SYNC_PART_MAX = 0.1
 Slow fsyncs can cause leader changes.
 """
 CLOCK_SKEW_SECONDS_MAX = 5.0
+UNDO_PART_MIN = 0.5
+"""The shortest reach of undo that does not cause a warning, as a fraction of `undo_age_ms`."""
 BACKUP_DAYS_MAX = 7
 DAY_SECONDS = 86_400
 
@@ -56,6 +59,7 @@ def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
         *_of_etcd_tags(nodes),
         *_of_storage_quotas(nodes),
         *_of_clocks(nodes),
+        *_of_undo(nodes),
         *_of_backups(cluster, now),
     )
 
@@ -195,6 +199,38 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
             f"the clocks of {first.name} and {last.name} are {skew_seconds:,.0f} s apart",
             "synchronize them with chrony or ntpd; logs, backups and certificates depend on them",
         )
+
+
+def _of_undo(nodes: list[NodeStatus]) -> Iterator[Problem]:
+    """Yield a warning about the partition whose budget shortens the history most."""
+    short = [
+        (node, one)
+        for node in nodes
+        for one in node.groups
+        # Only the leader's budget applies.
+        if one.role == "leader" and one.undo_reach_seconds < UNDO_PART_MIN * one.undo_age_seconds
+    ]
+    if not short:
+        return
+    node, group = min(short, key=lambda pair: pair[1].undo_reach_seconds)
+    age = describe_remaining(group.undo_age_seconds)
+    size_bytes = sum(map(_undo_bytes_needed, node.groups))  # they share the node's budget
+    yield Problem(
+        "warning",
+        f"undo reaches back only {describe_remaining(group.undo_reach_seconds)} instead of {age}, "
+        f"because the history of partition {group.group} fills its budget of "
+        f"{human_size(group.undo_budget_bytes)} on {node.name}",
+        f"{age} of this traffic need a budget of about {human_size(size_bytes)} per node: raise "
+        "undo_bytes_max (see 'Sizing the budget' in docs/operate/disk-space.md), or lower "
+        "undo_age_ms and keep older states with 'kvorum backup follow'",
+    )
+
+
+def _undo_bytes_needed(group: GroupStatus) -> int:
+    if group.undo_reach_seconds >= group.undo_age_seconds:
+        return group.history_bytes
+    reached_bytes = max(group.history_bytes, group.undo_budget_bytes)
+    return round(reached_bytes * group.undo_age_seconds / max(1.0, group.undo_reach_seconds))
 
 
 def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:

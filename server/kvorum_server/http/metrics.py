@@ -82,6 +82,7 @@ class Metrics(Collector):
         yield from _node_metrics(status, self._checks())
         yield from _group_metrics(status.groups)
         yield from _partition_metrics(status)
+        yield from _history_metrics(status)
         yield from _archive_metrics(status)
         yield _spare_voters(status)
         yield from _limit_metrics(status)
@@ -244,6 +245,29 @@ def _partition_metrics(status: StatusResponse) -> Iterator[Metric]:
         if group.group != CATALOG_GROUP:
             backups.add_metric((str(group.group),), group.backup_at)
     yield backups
+
+
+def _history_metrics(status: StatusResponse) -> Iterator[Metric]:
+    gauges: tuple[tuple[str, str, Callable[[GroupStatus], float]], ...] = (
+        ("history_bytes", "Uncompressed size of the history.", lambda g: g.history_bytes),
+        ("undo_budget_bytes", "Share of the node's undo budget.", lambda g: g.undo_budget_bytes),
+        (
+            "undo_age_seconds",
+            "Configured age of the history for undo.",
+            lambda g: g.undo_age_seconds,
+        ),
+        (
+            "undo_reach_seconds",
+            "Part of that age that fits the budget.",
+            lambda g: g.undo_reach_seconds,
+        ),
+    )
+    for name, text, value in gauges:
+        family = GaugeMetricFamily(f"kvorum_group_{name}", text, labels=("group",))
+        for group in status.groups:
+            if group.group != CATALOG_GROUP:
+                family.add_metric((str(group.group),), float(value(group)))
+        yield family
 
 
 def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:

@@ -278,7 +278,7 @@ def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitne
     configuration = status.configuration
     voters = len(configuration.voters)
     since = machine.oldest_transaction_since
-    return GroupStatus(
+    group = GroupStatus(
         group=replica.group,
         replica=replica.replica,
         role=status.role.value,
@@ -308,17 +308,23 @@ def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitne
         oldest_transaction_ms=0 if since is None else max(0, replica.log_time - since),
         log_bytes=status.log_bytes,
         backup_at=backup_at,
-        history_since=_history_since(replica),
         spare_voters=_spare_voters(replica, status, fitness)
         if status.role.value == "leader"
         else None,
     )
+    _add_history(group, replica)
+    return group
 
 
-def _history_since(replica: Replica) -> float:
+def _add_history(group: GroupStatus, replica: Replica) -> None:
     if replica.consensus.rebuilding or not isinstance(replica.machine, KvMachine):
-        return 0.0
-    return replica.machine.undo_history.oldest_time_us() / 1e6
+        return
+    history = replica.machine.undo_history
+    group.history_since = history.oldest_time_us() / 1e6
+    group.history_bytes = history.size_bytes()
+    group.undo_budget_bytes = history.budget_bytes
+    group.undo_age_seconds = history.age_ms / 1000
+    group.undo_reach_seconds = history.reach_ms(replica.log_time) / 1000
 
 
 def _spare_voters(leader: Replica, status: Status, fitness: Fitness) -> int:

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kvorum import Activity, ClusterStatus, NodeStatus, problems_of
+from kvorum import Activity, ClusterStatus, NodeStatus, Problem, problems_of
 from kvorum._cluster.risks import BACKUP_DAYS_MAX, DAY_SECONDS, risks_of
 from tests.unit.client.test_problems import group, node
 
@@ -158,3 +158,21 @@ def test_archive_lag_in_newest_catalog_is_a_problem_well_beyond_the_interval() -
     assert not is_reported(90, 10)
     assert not is_reported(4000, 3600)
     assert not is_reported(None, 0)
+
+
+def test_short_undo_reach_of_a_leader_is_reported_with_the_needed_budget() -> None:
+    def risks(role: str, hours: float) -> tuple[Problem, ...]:
+        partition = replace(
+            group(1, role),
+            backup_at=NOW,
+            history_bytes=512 << 20,
+            undo_budget_bytes=512 << 20,
+            undo_age_seconds=7 * 86_400,
+            undo_reach_seconds=hours * 3600,
+        )
+        return risks_of(ClusterStatus((healthy(1, groups=(partition,)),), ()), NOW)
+
+    (risk,) = risks("leader", 12)
+    assert "only 12 hours instead of 7 days" in risk.text
+    assert "about 7.5 GB per node: raise undo_bytes_max" in risk.remedy
+    assert risks("leader", 84) == risks("follower", 12) == ()

@@ -37,7 +37,8 @@ class UndoHistory:
     def __init__(self, versions: Versions, view: RowSource, config: Config) -> None:
         self._versions = versions
         self._view = view
-        self._age_ms = config.undo_age_ms
+        self.age_ms = config.undo_age_ms if config.undo_bytes_max else 0
+        """0 if undo is disabled."""
         self._oldest = StoredEntry()
         self._oldest_after = self._timed_revision = -1
         self._time_us = 0
@@ -56,9 +57,20 @@ class UndoHistory:
             self._time_us, self._timed_revision = self._entry(compacted).time_us, compacted
         return self._time_us
 
+    def reach_ms(self, log_time: int) -> int:
+        """Return the part of `age_ms` that fits the budget, at the rate of the retained history."""
+        size_bytes, oldest = self.size_bytes(), self._oldest_entry()
+        # A history that is new, or was compacted by a user, is short for another reason.
+        is_limited = self._versions.compacted_revision and 2 * size_bytes > self.budget_bytes
+        if not is_limited or not oldest.has_size:
+            return self.age_ms
+        span_ms = max(0, log_time - oldest.stamp)
+        # The ``history_*`` limits can keep more than the budget.
+        return min(self.age_ms, int(span_ms * max(1.0, self.budget_bytes / size_bytes)))
+
     def limit(self, due_revision: int, log_time: int) -> int:
         """Return the revision up to `due_revision` to compact at now, or 0."""
-        compacted, age_ms = self._versions.compacted_revision, self._age_ms
+        compacted, age_ms = self._versions.compacted_revision, self.age_ms
         if due_revision <= compacted:
             return 0
         if not age_ms or not self.budget_bytes:

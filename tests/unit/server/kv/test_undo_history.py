@@ -55,6 +55,20 @@ def test_hidden_history_fills_its_budget_across_restarts(value_bytes):
     assert 0.8 * BUDGET < stored < BUDGET + 3 * value_bytes
 
 
+@pytest.mark.parametrize(("value_bytes", "is_short"), [(10, False), (10_000, True)])
+def test_reach_is_the_retained_age_if_the_budget_limits_it(value_bytes, is_short):
+    harness = harness_at(undo_bytes_max=BUDGET)
+    history = harness.machine.undo_history
+    for _ in range(200):
+        harness.stamp += HOUR_MS
+        kept_hours = harness.put(b"a", bytes(value_bytes)) - maintain(harness)
+    hours = history.reach_ms(harness.stamp) / HOUR_MS
+    assert hours == pytest.approx(kept_hours if is_short else 168, abs=1)
+    assert (hours < 24) == is_short
+    harness.do(Submission(compact=Compact(revision=harness.put(b"a", b"") - 1)))
+    assert history.reach_ms(harness.stamp) == 168 * HOUR_MS
+
+
 def test_budget_never_shortens_the_last_hour():
     harness = harness_at(undo_bytes_max=1)
     old = harness.put(b"a", b"old")
@@ -118,6 +132,62 @@ def test_past_ranges_are_right_with_remembered_and_forgotten_deletes(reverse):
         assert [(one.key, one.value) for one in harness.read(query).range.items] == expected
         query.range.count_only = True
         assert harness.read(query).range.count == len(expected)
+
+
+def harness_with_dead_keys(count):
+    harness = harness_at(scan_slice_rows=10)
+    for number in range(count):
+        harness.put(b"k%04d" % number, b"")
+        harness.do(Submission(delete=Delete(key=b"k%04d" % number)))
+    return harness
+
+
+def steps_of(harness, **fields):
+    """Return the number of steps of a scan of the prefix "k", and its result."""
+    scan = harness.machine.read(Query(range=Range(key=b"k", range_end=b"l", **fields)))
+    steps, result = 1, scan
+    while not isinstance(result, Result):
+        steps, result = steps + 1, scan.advance()
+    return steps, result.range
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_past_range_after_a_restart_does_not_pass_the_keys_that_died_earlier(reverse):
+    harness, keys = harness_with_dead_keys(1000), [b"k", b"k0500-", b"k0600-", b"kept", b"kz"]
+    for key in keys:
+        revision = harness.put(key, key * 600)
+    harness.put(b"k0500-", b"overwritten, then deleted")
+    harness.put(b"k0700-", b"created later")
+    harness.do(Submission(delete_range=DeleteRange(key=b"k", range_end=b"l")))
+    harness.put(b"k0600-", b"created again")
+    harness.restart()
+    steps, page = steps_of(harness, revision=revision, reverse=reverse)
+    expected = [(key, key * 600) for key in sorted(keys, reverse=reverse)]
+    assert [(one.key, one.value) for one in page.items] == expected
+    assert steps < 100  # the walk takes 300
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_page_ends_early_among_absent_keys_only_if_the_query_allows_it(reverse):
+    harness = harness_at(scan_slice_rows=10)
+    revision = harness.put(b"k0250-", b"")
+    for number in range(500):
+        harness.put(b"k%04d" % number, b"")
+        if number < 400:
+            harness.do(Submission(delete=Delete(key=b"k%04d" % number)))
+    for fields in ({}, {"allows_short_page": True, "with_total": True}):
+        _, page = steps_of(harness, revision=revision, reverse=reverse, **fields)
+        assert ([one.key for one in page.items], page.next_key) == ([b"k0250-"], b"")
+    query = Range(key=b"k", range_end=b"l", revision=revision, reverse=reverse)
+    query.allows_short_page, pages = True, []
+    while not pages or pages[-1].next_key:
+        pages.append(harness.read(Query(range=query)).range)
+        if reverse:
+            query.range_end = pages[-1].next_key + b"\x00"
+        else:
+            query.key = pages[-1].next_key
+    assert [one.key for page in pages for one in page.items] == [b"k0250-"]
+    assert len(pages) == 7  # 80 absent keys per page
 
 
 def test_partly_forgotten_revision_is_not_served():
