@@ -10,6 +10,7 @@ import sys
 from enum import IntEnum
 
 from kvorum import (
+    Compacted,
     Conflict,
     DeadlineExceeded,
     KeyNotFound,
@@ -26,6 +27,8 @@ from kvorum._archive.errors import ArchiveError, ArchiveIOError, InvalidArchive
 
 DIED_BY_SIGNAL = 128
 """Added to a signal number to form the exit code, as in a shell."""
+
+ARCHIVE_HINT = "for older changes, search an archive with 'kvorum history --from-backup ARCHIVE'"
 
 
 class Exit(IntEnum):
@@ -106,6 +109,8 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
         case Unauthenticated() if " TLS" in line or "certificate" in line:
             options = "--tls-ca, --tls-certificate and --tls-key"
             return Stop(Exit.REFUSED, f"{subject}: {line}; {options} name the files")
+        case Compacted() if "--from-backup" not in line:
+            return Stop(Exit.REFUSED, f"{subject}: {line}; {ARCHIVE_HINT}")
         case UnknownOutcome():
             return Stop(Exit.UNKNOWN_OUTCOME, line)
         case Conflict() | Locked() | TransactionAborted():

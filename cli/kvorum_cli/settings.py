@@ -198,7 +198,7 @@ def open_client(
     balancing = chosen.balancing or os.environ.get(BALANCING_VARIABLE) or BALANCING[0]
     transport = chosen.transport or os.environ.get(TRANSPORT_VARIABLE) or TRANSPORTS[0]
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # errors are reported by the CLI
-    with _warnings_as_notes():
+    with warnings_as_notes():
         return AsyncClient(
             endpoints or chosen.endpoints_or_default,
             timeout=chosen.timeout_seconds,
@@ -214,7 +214,7 @@ def open_client(
 
 
 @contextmanager
-def _warnings_as_notes() -> Iterator[None]:
+def warnings_as_notes() -> Iterator[None]:
     with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
         try:
             yield

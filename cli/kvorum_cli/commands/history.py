@@ -11,8 +11,8 @@ import click
 
 from kvorum import AsyncClient, BulkChange, Event
 from kvorum_cli.commands.kv import Point, quoted_key
-from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.settings import Command, Number, call, settings
+from kvorum_cli.exits import ARCHIVE_HINT, Exit, Stop
+from kvorum_cli.settings import Command, Number, call, settings, warnings_as_notes
 from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
 
 
@@ -22,6 +22,7 @@ from kvorum_cli.views.output import escape, json_field, write_json, write_line, 
     kvorum history config/color
     kvorum history --prefix config/ --since '2h ago' --author deploy
     kvorum history --prefix config/ --limit 5 --output json
+    kvorum history --prefix config/ --from-backup s3://backups/prod --until '8d ago'
     """,
 )
 @click.argument("key", required=False)
@@ -32,6 +33,7 @@ from kvorum_cli.views.output import escape, json_field, write_json, write_line, 
 @click.option(
     "--limit", type=Number(0, 1 << 32), default=100, metavar="N", help="Show N; 0 for all. [100]"
 )
+@click.option("--from-backup", metavar="ARCHIVE", help="Search an archive instead of the cluster.")
 @click.option("--fold/--no-fold", default=None, help="One line per bulk change. [in a terminal]")
 @click.option("--long", is_flag=True, help="Print all fields of KEY to a pipe or file too.")
 def history(
@@ -42,6 +44,7 @@ def history(
     until: int | datetime | None,
     author: str | None,
     limit: int,
+    from_backup: str | None,
     fold: bool | None,
     long: bool,
 ) -> None:
@@ -49,7 +52,8 @@ def history(
 
     Prints one tab-separated line per change: revision, time, author, put or delete, key and value,
     escaped as in 'kvorum scan'. For KEY, a pipe or file gets only the revision, put or delete, and
-    the value. Deleted keys are included. Compaction discards old changes.
+    the value. Deleted keys are included. Compaction discards old changes, but an ARCHIVE of
+    'backup follow' keeps them.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
@@ -62,10 +66,18 @@ def history(
 
     async def show(kv: AsyncClient) -> int:
         if must_fold:
-            changes = kv.folded_history(prefix=given, since=since, until=until, author=author)
+            changes = kv.folded_history(
+                prefix=given, since=since, until=until, author=author, from_backup=from_backup
+            )
             return await _write_folded(changes, limit)
         events = await kv.history(
-            name, prefix=stem, since=since, until=until, author=author, limit=limit and limit + 1
+            name,
+            prefix=stem,
+            since=since,
+            until=until,
+            author=author,
+            limit=limit and limit + 1,
+            from_backup=from_backup,
         )
         shown = events[: limit or None]
         if as_json and events:
@@ -76,12 +88,12 @@ def history(
                 write_line(_line(event, is_long=long or name is None or is_terminal))
         return len(events)
 
-    count = call(show, quoted_key(given))
+    with warnings_as_notes():
+        count = call(show, quoted_key(given))
     if not count:
         problem = "has no matching change" if since or until or author else "not found"
-        raise Stop(
-            Exit.NOT_FOUND, f"{subject} {quoted_key(given)} {problem} in the retained history"
-        )
+        where = "the archive" if from_backup else f"the retained history; {ARCHIVE_HINT}"
+        raise Stop(Exit.NOT_FOUND, f"{subject} {quoted_key(given)} {problem} in {where}")
     if 0 < limit < count and not as_json:
         sys.stdout.flush()
         hint = "" if must_fold or name else ", and --fold prints one line per bulk change"

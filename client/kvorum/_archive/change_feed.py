@@ -89,6 +89,9 @@ class ChangeFeed:
             )
             for start, at, cut, end in zip(starts, clocks, cuts, ends, strict=True)
         ]
+        for group, end in zip(groups, ends, strict=True):
+            if end.HasField("ttl_renewed_at"):
+                group.ttl_renewed_at = end.ttl_renewed_at
         await self.add_digests(groups)
         return Cut(
             time_us,

@@ -187,14 +187,19 @@ class Index:
 def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
     """Return the segment for `time_us`, or the latest. `location` must select one cluster."""
     folder, run = (location, None) if time_us is None else _split_run(location)
-    archives = open_archives(folder)
+    index = Index(only_archive(folder))
+    return index, index.latest() if time_us is None else index.at(time_us, run)
+
+
+def only_archive(location: str) -> Archive:
+    """Return the archive at `location`, which must select one cluster."""
+    archives = open_archives(location)
     # The time does not identify the cluster: staging may cover a gap of production, and the newest
     # cluster may be an empty one that started after the disks were lost.
     if len(archives) > 1:
         choices = " or ".join(map(_describe, archives))
         raise InvalidArchive(f"{location} holds several clusters; give {choices}")
-    index = Index(archives[0])
-    return index, index.latest() if time_us is None else index.at(time_us, run)
+    return archives[0]
 
 
 def _describe(archive: Archive) -> str:

@@ -1,9 +1,11 @@
 """The methods of `AsyncClient` that list past changes."""
 
 import asyncio
+import os
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
+from datetime import datetime
 
 from kvorum._core import scan as _scan
 from kvorum._errors import Compacted, DeadlineExceeded
@@ -12,9 +14,12 @@ from kvorum._kv.timeline import Timeline, key_or_prefix
 from kvorum._kv.watch import NOTHING_WRITTEN, Watch, put_of
 from kvorum._operations import (
     UINT32_MAX,
+    as_bytes,
+    as_key,
     as_whole,
 )
 from kvorum._types import Bytes, Duration, Event, Time
+from kvorum._undo.archived_history import ArchivedSelection
 from kvorum._undo.history import Bulk, BulkChange, Selection, as_event, as_filters, folded
 
 POLL_SECONDS = 0.01
@@ -36,6 +41,7 @@ class HistoryMethods(KeyValue):
         until: int | Time | None = None,
         author: str | None = None,
         limit: int = 100,
+        from_backup: str | os.PathLike[str] | None = None,
         timeout: Duration | None = None,
     ) -> tuple[Event, ...]:
         """Return the puts and deletes that have not been compacted, with their times and users.
@@ -50,13 +56,17 @@ class HistoryMethods(KeyValue):
             until: The latest revision or time to include.
             author: Only the changes of this user, or of `"(anonymous)"` or `"(expired)"`.
             limit: The maximum number of events; 0 means no limit.
+            from_backup: Search this archive instead of the cluster: a directory or
+                `s3://BUCKET/PREFIX`. Give `since` or `until` to read less of it. A gap or damage
+                causes a `UserWarning`.
             timeout: The longest time to wait for the search to advance, in seconds.
 
         Returns:
             The latest events, newest first. Those of different partitions are ordered by time. For
-            a single key without filters, the current value is included regardless of its age.
+            a single key without filters, the cluster includes the current value at any age.
 
         Raises:
+            ArchiveError: The archive is unreadable, or holds several clusters.
             Compacted: Compaction repeatedly discarded the revisions that were being searched.
             SeveralPartitions: A bound is a revision and the prefix spans partitions.
 
@@ -70,6 +80,9 @@ class HistoryMethods(KeyValue):
         first, range_end = key_or_prefix(key, prefix)
         count = min(as_whole(limit, "limit"), UINT32_MAX)
         filters = as_filters(since, until, author)
+        if from_backup is not None:
+            archived = self._archived(from_backup, key, prefix, filters)
+            return tuple([as_event(change) async for _, change in archived.changes(count)])
         timeline = await Timeline.of(self._caller, first, range_end, timeout, "history")
         if (prefix, since, until, author) != (None, None, None, None):
             changes = Selection(timeline, *filters).changes(count)
@@ -87,6 +100,7 @@ class HistoryMethods(KeyValue):
         since: int | Time | None = None,
         until: int | Time | None = None,
         author: str | None = None,
+        from_backup: str | os.PathLike[str] | None = None,
         timeout: Duration | None = None,
     ) -> AsyncIterator[Event | BulkChange]:
         """Iterate over the `history` of a prefix, with one entry per bulk change.
@@ -96,6 +110,7 @@ class HistoryMethods(KeyValue):
             since: As in `history`.
             until: As in `history`.
             author: As in `history`.
+            from_backup: As in `history`.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -109,14 +124,29 @@ class HistoryMethods(KeyValue):
         keys, filters = key_or_prefix(None, prefix), as_filters(since, until, author)
 
         async def pages() -> AsyncIterator[Iterable[Event | BulkChange]]:
-            timeline = await Timeline.of(self._caller, *keys, timeout, "history")
-            async for one in folded(Selection(timeline, *filters).changes()):
+            if from_backup is None:
+                timeline = await Timeline.of(self._caller, *keys, timeout, "history")
+                changes = Selection(timeline, *filters).changes()
+            else:
+                changes = self._archived(from_backup, None, prefix, filters).changes()
+            async for one in folded(changes):
                 if isinstance(one, Bulk):
                     yield [BulkChange(one.kind, one.prefix, len(one.keys), as_event(one.first))]
                 else:
                     yield [one]
 
         return _scan.Paged(pages())
+
+    def _archived(
+        self,
+        archive: str | os.PathLike[str],
+        key: Bytes | None,
+        prefix: Bytes | None,
+        filters: tuple[int | datetime | None, int | datetime | None, str | None],
+    ) -> ArchivedSelection:
+        location, namespace = os.fsdecode(archive), self._caller.name_prefix
+        name = as_bytes(prefix or b"", "prefix") if key is None else as_key(key)
+        return ArchivedSelection(location, namespace, name, key is None, *filters)
 
     async def _history(self, timeline: Timeline, limit: int) -> tuple[Event, ...]:
         key, timeout, (group,) = timeline.key, timeline.timeout, timeline.groups

@@ -1,0 +1,176 @@
+"""List the changes of a key range in an archive, newest first. The functions block."""
+
+from bisect import bisect_left
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from kvorum._archive.lookup import Index, time_text
+from kvorum._archive.objects import Archive, Segment
+from kvorum._archive.store import Damaged
+from kvorum_proto.archive_pb2 import SegmentHeader
+from kvorum_proto.command_pb2 import HistoryEvent
+from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
+
+BATCH_SEGMENTS = 16
+"""The segments that are read together. No read continues while the search is suspended."""
+
+Changes = list[tuple[int, HistoryEvent]]
+"""Changes with their groups."""
+
+
+@dataclass(slots=True)
+class Batch:
+    """The next changes, and the parts of the searched period that the archive lacks."""
+
+    changes: Changes = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+
+
+class ChangeSearch:
+    """Finds the changes of the keys that `matches` accepts.
+
+    The times `since_us` and `until_us` only select segments, so the caller must filter the changes.
+    """
+
+    def __init__(
+        self,
+        index: Index,
+        matches: Callable[[bytes], bool],
+        since_us: int | None,
+        until_us: int | None,
+    ) -> None:
+        self._index = index
+        self._archive = index.archive
+        self._matches = matches
+        self._since_us = since_us
+        self._until_us = until_us
+        self._names = _UserNames(index.archive)
+        self._pending: dict[int, deque[HistoryEvent]] = defaultdict(deque)
+
+    def batches(self) -> Iterator[Batch]:
+        """Yield the changes. Those of different partitions are ordered by time."""
+        numbers = self._index.numbers
+        # The times increase only within a run. A damaged end counts as a part of the last run.
+        while last := self._archive.first_readable(reversed(numbers)):
+            start = bisect_left(numbers, last.header.run_start)
+            selected = self._select(numbers[start:])
+            for offset in range(0, len(selected), BATCH_SEGMENTS):
+                batch = Batch()
+                for read in list(
+                    self._archive.read_ahead(selected[offset : offset + BATCH_SEGMENTS])
+                ):
+                    self._add(read, batch)
+                yield batch
+            yield Batch(self._pop_after(-1))
+            numbers = numbers[:start]
+
+    def _select(self, run: Sequence[int]) -> range:
+        """Return the segments of `run` that may have changes of the period, newest first."""
+        first, last = run[0], run[-1]
+        if self._since_us is not None:
+            since_us = self._since_us - CLOCK_SKEW_US_MAX
+            reached = self._index.first(lambda header: header.time_us >= since_us, run)
+            # A segment also has the changes that were made while it was cut. The search skips
+            # damaged segments, so the range starts at an undamaged one.
+            earlier = [n for n in reversed(run) if reached is None or n < reached.number]
+            before = self._archive.first_readable(earlier)
+            first = before.header.number if before else first
+        if self._until_us is not None:
+            until_us = self._until_us + CLOCK_SKEW_US_MAX
+            reached = self._index.first(lambda header: header.time_us >= until_us, run)
+            last = reached.number if reached else last
+        return range(last, first - 1, -1)
+
+    def _add(self, read: Future[Segment], batch: Batch) -> None:
+        try:
+            segment = read.result()
+            found = [
+                (group, change)
+                for group, page in self._archive.pages(segment)
+                # A reference to a change would keep its whole page in memory.
+                for change in (_copy(one) for one in page.changes if self._matches(one.item.key))
+            ]
+        except Damaged as damage:
+            batch.warnings.append(f"changes may be missing from the list: {damage}")
+            return
+        header = segment.header
+        for group, change in reversed(found):
+            if change.author.user:
+                change.author.name = self._names.of(change.author.user, header)
+            self._pending[group].append(change)
+        # The partitions are cut one after the other, so older segments may have later changes.
+        batch.changes += self._pop_after(header.time_us + CLOCK_SKEW_US_MAX)
+        if warning := self._missing_before(header):
+            batch.warnings.append(warning)
+
+    def _missing_before(self, header: SegmentHeader) -> str:
+        """Return a warning if changes of the period precede `header`, but are not archived."""
+        if self._since_us is not None and self._since_us >= header.since_us:
+            return ""
+        location, since = self._archive.location, time_text(header.since_us)
+        if header.number == self._index.numbers[0]:
+            is_expected = (
+                self._since_us is None and (self._until_us or header.since_us) >= header.since_us
+            )
+            return "" if is_expected else f"{location} starts at {since}"
+        before = None if header.previous else self._archive.first_readable([header.number - 1])
+        if before is None or (
+            self._until_us is not None and self._until_us <= before.header.time_us
+        ):
+            return ""
+        return f"{location} lacks changes between {time_text(before.header.time_us)} and {since}"
+
+    def _pop_after(self, time_us: int) -> Changes:
+        """Remove and return the pending changes that are later than `time_us`."""
+        popped: Changes = []
+        while heads := [(one[0].time_us, group) for group, one in self._pending.items() if one]:
+            latest_us, group = max(heads)
+            if latest_us <= time_us:
+                break
+            popped.append((group, self._pending[group].popleft()))
+        return popped
+
+
+def _copy(change: HistoryEvent) -> HistoryEvent:
+    copy = HistoryEvent()
+    copy.CopyFrom(change)
+    return copy
+
+
+class _UserNames:
+    """Finds the names of user numbers in the catalogs of an archive. Numbers are not reused."""
+
+    def __init__(self, archive: Archive) -> None:
+        self._archive = archive
+        self._names: dict[int, str] = {}
+        self._read_digests: set[bytes] = set()
+
+    def of(self, user: int, header: SegmentHeader) -> str:
+        """Return the name of `user`, who wrote in the segment `header`."""
+        self._read_catalog(header, user)
+        # The user may have been removed during the segment.
+        if user not in self._names and (
+            before := self._archive.first_readable([header.number - 1])
+        ):
+            self._read_catalog(before.header, user)
+        return self._names.setdefault(user, f"#{user}")
+
+    def _read_catalog(self, header: SegmentHeader, user: int) -> None:
+        if user in self._names or header.catalog_digest in self._read_digests:
+            return
+        self._read_digests.add(header.catalog_digest)
+
+        def has_same_catalog(number: int) -> bool:
+            other = self._archive.segment(number).header
+            return (other.catalog_digest, other.base) == (header.catalog_digest, header.base)
+
+        # A segment stores the catalog only if that or the base differs from its predecessor's.
+        numbers = range(header.base.first_segment, header.number + 1)
+        with suppress(Damaged):
+            source = self._archive.segment(
+                numbers[bisect_left(numbers, True, key=has_same_catalog)]
+            )
+            self._names.update((one.number, one.name) for one in source.header.catalog.users.users)

@@ -1,0 +1,91 @@
+"""`history --from-backup` lists what `history` listed before the compaction."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from kvorum import AsyncClient, InvalidRequest, SeveralPartitions
+from tests.integration.recovery.test_archive import Site
+from tests.kit.cluster import run_program, running_cluster
+from tests.kit.fork_server import KVORUM
+from tests.kit.guarded import guarded_cluster
+
+
+async def test_archived_history_equals_the_history_before_compaction(tmp_path):
+    async with (
+        running_cluster(tmp_path, 1, options=("--partitions", "3")) as cluster,
+        cluster.client() as kv,
+        AsyncClient(cluster.endpoints, namespace="app") as app,
+    ):
+        site = Site(kv, tmp_path / "archive")
+        follower, times = await site.follower(), []
+        await follower.step()
+        for number in range(20):
+            await kv.put_many({f"app/{number}": "good", "other": "x"})
+            await kv.put("app/hot", str(number))
+            times.append(datetime.now(UTC))
+            await follower.step()
+        await kv.delete_range(prefix="app/")
+        await follower.step()
+
+        hot = await kv.history("app/hot")
+        queries = [
+            {"prefix": "app/", "limit": 0},
+            {"prefix": "", "limit": 7},
+            {"prefix": "app/", "since": times[3], "until": times[11]},
+            {"prefix": "app/", "author": "(expired)"},
+            {"key": "app/hot", "since": hot[5].revision, "until": hot[2].revision},
+        ]
+
+        async def listed(**source):
+            lists = [await kv.history(**query, **source) for query in queries]
+            lists.append(await app.history(prefix="1", **source))
+            return [*lists, [one async for one in kv.folded_history(prefix="app/", **source)]]
+
+        expected = await listed()
+        assert [len(one) for one in expected[:-1]] == [61, 7, 16, 0, 4, 22]
+        assert expected[-1][0].key_count == 21
+        done = run_program(KVORUM, "compact", "--keep", "1", KVORUM_ENDPOINTS=cluster.endpoints)
+        assert done.returncode == 0
+        assert await listed(from_backup=site.root) == expected
+
+        for command in (("history", "--prefix", "app/", "--until"), ("get", "app/hot", "--at")):
+            arguments = *command, times[0].isoformat()
+            done = run_program(KVORUM, *arguments, KVORUM_ENDPOINTS=cluster.endpoints)
+            assert "history --from-backup ARCHIVE" in done.stderr
+        with pytest.raises(SeveralPartitions):
+            await kv.history(prefix="app/", since=3, from_backup=site.root)
+        with pytest.raises(InvalidRequest, match="is not an archive"):
+            await kv.history("k", from_backup=site.files("bases")[0])
+        with pytest.warns(UserWarning, match="starts at"):
+            await kv.history("k", since=times[0] - timedelta(1), from_backup=site.root)
+
+    # The cluster has stopped.
+    site.files("segments")[5].unlink()
+    arguments = "history", "--prefix", "app/", "--fold", "--from-backup", str(site.root)
+    done = run_program(KVORUM, *arguments, KVORUM_ENDPOINTS=cluster.endpoints)
+    assert done.returncode == 0
+    assert done.stdout.splitlines()[0].endswith("delete\tapp/*\t(21 keys)")
+    assert "changes may be missing" in done.stderr
+
+
+async def test_archived_history_names_removed_users_and_gaps(tmp_path):
+    async with guarded_cluster(tmp_path, 1) as cluster, cluster.client() as root:
+        site = Site(root, tmp_path / "archive")
+        follower = await site.follower()
+        for value in "012":
+            await site.write(follower, value)
+        async with cluster.client_of("team") as team:
+            await team.put("team/k", "mistake")
+        await root.remove_user("team")
+        await follower.step()
+        (event,) = await root.history(prefix="", author="team", from_backup=site.root)
+        assert (event.value, event.user) == (b"mistake", "team")
+
+        await root.put("k", "lost")
+        site.files("bases")[0].unlink()
+        await follower.step()
+        await site.write(follower, "3")
+        with pytest.warns(UserWarning, match="lacks changes between"):
+            events = await root.history("k", from_backup=site.root)
+        assert [one.value for one in events] == [b"3", b"2", b"1"]
