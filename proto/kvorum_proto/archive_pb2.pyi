@@ -29,7 +29,7 @@ class ArchiveBase(_message.Message):
     def __init__(self, file: _Optional[_Union[ArchiveObject, _Mapping]] = ..., first_segment: _Optional[int] = ..., time_us: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SegmentGroup(_message.Message):
-    __slots__ = ("after", "through", "floor", "start", "cut", "log_time", "change_digest")
+    __slots__ = ("after", "through", "floor", "start", "cut", "log_time", "change_digest", "ttl_renewed_at")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     THROUGH_FIELD_NUMBER: _ClassVar[int]
     FLOOR_FIELD_NUMBER: _ClassVar[int]
@@ -37,6 +37,7 @@ class SegmentGroup(_message.Message):
     CUT_FIELD_NUMBER: _ClassVar[int]
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     CHANGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    TTL_RENEWED_AT_FIELD_NUMBER: _ClassVar[int]
     after: int
     through: int
     floor: int
@@ -44,7 +45,8 @@ class SegmentGroup(_message.Message):
     cut: int
     log_time: int
     change_digest: bytes
-    def __init__(self, after: _Optional[int] = ..., through: _Optional[int] = ..., floor: _Optional[int] = ..., start: _Optional[int] = ..., cut: _Optional[int] = ..., log_time: _Optional[int] = ..., change_digest: _Optional[bytes] = ...) -> None: ...
+    ttl_renewed_at: int
+    def __init__(self, after: _Optional[int] = ..., through: _Optional[int] = ..., floor: _Optional[int] = ..., start: _Optional[int] = ..., cut: _Optional[int] = ..., log_time: _Optional[int] = ..., change_digest: _Optional[bytes] = ..., ttl_renewed_at: _Optional[int] = ...) -> None: ...
 
 class SegmentHeader(_message.Message):
     __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max")

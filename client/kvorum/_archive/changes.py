@@ -5,7 +5,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from kvorum._archive.leases import Leases, decode_lease
+from kvorum._archive.leases import Leases, Origin, decode_lease
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 from kvorum_proto.wire.backup_file import encode_item
@@ -58,9 +58,9 @@ class Changes:
 
     def add(self, group: int, page: ChangePage) -> None:
         """Add the next changes of `group`."""
-        # A client may reuse the id of a lease that has ended.
-        leases = map(decode_lease, page.leases.values())
-        self.leases.describe(group, leases, replace=group not in self._late_groups)
+        recorded = {change.item.lease for change in page.changes if change.leases.ttl_ms}
+        leases = (decode_lease(one) for lease, one in page.leases.items() if lease not in recorded)
+        self.leases.describe(group, leases, self._origin(group))
         bounds, start, rows = self._groups[group - 1], self._items.tell(), []
         floor, through = bounds.floor, bounds.through
         for change in page.changes:
@@ -78,7 +78,12 @@ class Changes:
             start += size
             if revision > floor:
                 self._note_if_late(group, change)
+            if change.leases.ttl_ms:
+                self.leases.describe_recorded(group, lease, change.leases, self._origin(group))
         self._db.executemany("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", rows)
+
+    def _origin(self, group: int) -> Origin:
+        return Origin.LATER if group in self._late_groups else Origin.EARLIER
 
     def _note_if_late(self, group: int, change: HistoryEvent) -> None:
         author, revision = change.author, change.item.mod_revision

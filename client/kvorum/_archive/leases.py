@@ -1,21 +1,48 @@
 """Choose the leases of a restored state. They are kept on disk, like the changes.
 
-A segment describes only the leases that still existed when the follower read it. Each put with a
-TTL ends the key's previous lease, so the lease of a key that is refreshed often may be unknown.
+From feature level 8, each write records its lease. For an older write, a segment describes the
+lease only if it still existed when the follower read it. Each put with a TTL ends the key's
+previous lease, so the lease of a key that was refreshed often may be unknown.
+
+A key with a TTL is restored with its remaining time if that is known. Keep-alives are not archived,
+so every other lease gets its full TTL.
 """
 
+import enum
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN
+from kvorum_proto.archive_pb2 import SegmentGroup
+from kvorum_proto.command_pb2 import EventLeases
 from kvorum_proto.wire.backup_file import BackupLease, LeasesBlock, encode_lease
+
+
+class Origin(enum.IntEnum):
+    """The source of a lease's description. A client may reuse the id of a lease that has ended, so
+    a description with a higher value takes precedence.
+    """
+
+    LATER = 0
+    """A change after the restored time. The first one counts."""
+    BASE = 1
+    EARLIER = 2
+    """A change up to the restored time. The last one counts."""
+
 
 SCHEMA = """
 CREATE TABLE leases (
-    part, id, ttl_ms, is_ending, is_private, owner, PRIMARY KEY (part, id)
+    part, id, ttl_ms, is_ending, is_private, owner, deadline, origin, PRIMARY KEY (part, id)
 ) WITHOUT ROWID;
 CREATE TABLE versions (key, revision, lease, PRIMARY KEY (key, revision)) WITHOUT ROWID;
 CREATE TABLE used (part, id, key, keys, PRIMARY KEY (part, id)) WITHOUT ROWID;
+"""
+
+DESCRIBE = f"""
+INSERT INTO leases VALUES (?, ?, ?, ?, ?, ?, ?, ?) ON CONFLICT (part, id) DO UPDATE SET
+    ttl_ms = excluded.ttl_ms, is_ending = excluded.is_ending, is_private = excluded.is_private,
+    owner = excluded.owner, deadline = excluded.deadline, origin = excluded.origin
+WHERE excluded.origin != {Origin.LATER:d} AND excluded.origin >= origin
 """
 
 # Find the key's next version with a known TTL, or else its previous one.
@@ -31,9 +58,22 @@ CREATE TABLE unknown AS SELECT part, id, key, keys FROM used LEFT JOIN leases US
 WHERE ttl_ms IS NULL AND id < ?
 """
 
+# A keep-alive may have moved the deadline of a lease that started before the last keep-alive.
+FORGET_RENEWED = """
+UPDATE leases SET deadline = NULL
+WHERE part = :part AND deadline - ttl_ms <= :renewed_at AND NOT is_ending
+AND id IN (SELECT id FROM used WHERE part = :part)
+"""
+
 CREATE_GRANTED = """
 CREATE TABLE granted AS SELECT id, ttl_ms, owner FROM used JOIN leases USING (part, id)
 WHERE NOT is_private AND NOT is_ending AND id < ? GROUP BY id
+"""
+
+# A partition without keys of the lease may describe an earlier lease with the same id.
+SPREAD_GRANTED = """
+REPLACE INTO leases SELECT :part, id, ttl_ms, 0, 0, owner, NULL, 0 FROM granted
+WHERE id NOT IN (SELECT id FROM used JOIN leases USING (part, id) WHERE part = :part)
 """
 
 
@@ -44,11 +84,23 @@ class Leases:
         self._db = db
         db.executescript(SCHEMA)
 
-    def describe(self, group: int, leases: Iterable[BackupLease], *, replace: bool) -> None:
-        """Add `leases`. With `replace`, they replace earlier descriptions of the same ids."""
-        action = "REPLACE" if replace else "IGNORE"
-        rows = ((group, *lease) for lease in leases)
-        self._db.executemany(f"INSERT OR {action} INTO leases VALUES (?, ?, ?, ?, ?, ?)", rows)
+    def describe(
+        self, group: int, leases: Iterable[BackupLease], origin: Origin, log_time: int = 0
+    ) -> None:
+        """Add `leases`, whose remaining times count from `log_time`."""
+        rows = []
+        for lease in leases:
+            deadline = log_time + lease.remaining_ms if lease.remaining_ms else None
+            rows.append((group, *lease[:5], deadline, origin))
+        self._db.executemany(DESCRIBE, rows)
+
+    def describe_recorded(
+        self, group: int, lease: int, record: EventLeases, origin: Origin
+    ) -> None:
+        """Like `describe`, for the lease that a write has recorded."""
+        deadline = record.deadline if record.private else None
+        row = group, lease, record.ttl_ms, False, record.private, record.owner, deadline, origin
+        self._db.execute(DESCRIBE, row)
 
     def add_version(self, key: bytes, revision: int, lease: int) -> None:
         """Note that `key` had `lease` at `revision`, before or after the restored time."""
@@ -63,9 +115,12 @@ class Leases:
             (group, lease, key),
         )
 
-    def finish(self, groups: Iterable[int]) -> list[str]:
-        """Complete the leases after the last `use`, and return warnings about unknown ones."""
-        self._spread_granted(groups)
+    def finish(self, ends: Sequence[SegmentGroup]) -> list[str]:
+        """Complete the leases after the last `use`, and return warnings about unknown ones. `ends`
+        are the partitions of the segment that covers the restored time.
+        """
+        self._spread_granted(range(1, len(ends) + 1))
+        renewed = sum(self._forget_deadlines(group, end) for group, end in enumerate(ends, 1))
         guessed = 0
         dropped = 0
         self._db.execute(CREATE_UNKNOWN, (MANAGED_LEASE_MIN,))
@@ -85,7 +140,22 @@ class Leases:
                 f"the archive lacks the lease or TTL of {dropped:,} of the keys; they expire "
                 "immediately after a restore"
             )
+        if renewed:
+            warnings.append(
+                f"a keep-alive may have renewed the TTL of {renewed:,} of the keys; a restore "
+                "gives each its full TTL instead of its remaining time"
+            )
         return warnings
+
+    def _forget_deadlines(self, group: int, end: SegmentGroup) -> int:
+        """Delete the uncertain deadlines, and return how many a keep-alive may have changed."""
+        if not end.HasField("ttl_renewed_at"):
+            self._db.execute("UPDATE leases SET deadline = NULL WHERE part = ?", (group,))
+            return 0
+        if not end.ttl_renewed_at:
+            return 0
+        values = {"part": group, "renewed_at": end.ttl_renewed_at}
+        return self._db.execute(FORGET_RENEWED, values).rowcount
 
     def _spread_granted(self, groups: Iterable[int]) -> None:
         # `keep_alive` treats a lease of `grant_lease` that one partition lacks as expired, and
@@ -93,10 +163,7 @@ class Leases:
         db = self._db
         db.execute(CREATE_GRANTED, (MANAGED_LEASE_MIN,))
         for group in groups:
-            db.execute(
-                "INSERT OR IGNORE INTO leases SELECT ?, id, ttl_ms, 0, 0, owner FROM granted",
-                (group,),
-            )
+            db.execute(SPREAD_GRANTED, {"part": group})
             db.execute("INSERT OR IGNORE INTO used SELECT ?, id, NULL, 0 FROM granted", (group,))
 
     def _guess_ttl(self, group: int, lease: int, key: bytes) -> bool:
@@ -106,20 +173,28 @@ class Leases:
         if found is None:
             return False
         ttl_ms, owner = found
-        self.describe(group, [BackupLease(lease, ttl_ms, False, True, owner)], replace=False)
+        self.describe(group, [BackupLease(lease, ttl_ms, False, True, owner)], Origin.LATER)
         return True
 
-    def encoded(self, group: int) -> Iterator[bytes]:
-        """Yield the restored leases of `group` in id order. An unknown one expires immediately."""
+    def encoded(self, group: int, log_time: int) -> Iterator[bytes]:
+        """Yield the leases of `group` at `log_time` in id order. An unknown one expires
+        immediately.
+        """
+        # All records of a block have the same layout.
+        count = "SELECT count(deadline) FROM leases WHERE part = ?"
+        full_ttl = 0 if self._db.execute(count, (group,)).fetchone()[0] else None
         query = (
-            "SELECT id, ttl_ms, is_ending, is_private, owner FROM used "
+            "SELECT id, ttl_ms, is_ending, is_private, owner, deadline FROM used "
             "LEFT JOIN leases USING (part, id) WHERE part = ? ORDER BY id"
         )
-        for lease in map(BackupLease._make, self._db.execute(query, (group,))):
-            if lease.ttl_ms:
-                yield encode_lease(*lease)
-            else:
-                yield encode_lease(lease.lease, 1, True, False, 0)
+        for lease, ttl_ms, is_ending, is_private, owner, deadline in self._db.execute(
+            query, (group,)
+        ):
+            if not ttl_ms:
+                yield encode_lease(lease, 1, True, False, 0, full_ttl)
+                continue
+            remaining_ms = min(max(1, deadline - log_time), ttl_ms) if deadline else full_ttl
+            yield encode_lease(lease, ttl_ms, is_ending, is_private, owner, remaining_ms)
 
 
 def decode_lease(record: bytes) -> BackupLease:

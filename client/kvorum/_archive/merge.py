@@ -11,7 +11,7 @@ from typing import BinaryIO
 
 from kvorum._archive.changes import Changes, Record
 from kvorum._archive.errors import ArchiveIOError
-from kvorum._archive.leases import Leases
+from kvorum._archive.leases import Leases, Origin
 from kvorum._archive.objects import Archive, Show, show_nothing
 from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
@@ -82,7 +82,7 @@ class Merge:
                         groups.append((self._position(saved, previous), blocks))
             except Damaged as damage:
                 raise _DamagedBase(str(damage)) from None
-            for warning in changes.leases.finish(saved.group for saved, _ in groups):
+            for warning in changes.leases.finish(self.target.groups):
                 warn(warning)
             self._write_groups(writer, groups, changes.leases, spool)
         writer.finish()
@@ -140,7 +140,7 @@ class Merge:
         spool.seek(0)
         for saved, blocks in groups:
             writer.group(saved)
-            for count, payload in _blocks(leases.encoded(saved.group)):
+            for count, payload in _blocks(leases.encoded(saved.group, saved.log_time)):
                 writer.leases(count, payload)
             for count, size in blocks:
                 writer.items(count, spool.read(size))
@@ -186,10 +186,10 @@ def _groups(
 ) -> Iterator[tuple[BackupGroup, Iterator[Record]]]:
     """Yield each group of a base, with its records after `changes`."""
 
-    def records(group: int, blocks: Iterable[object]) -> Iterator[Record]:
+    def records(group: int, log_time: int, blocks: Iterable[object]) -> Iterator[Record]:
         for block in blocks:
             if isinstance(block, LeasesBlock):
-                changes.leases.describe(group, block.leases(), replace=False)
+                changes.leases.describe(group, block.leases(), Origin.BASE, log_time)
             elif isinstance(block, ItemsBlock):
                 for item in block.items():
                     if item.lease:
@@ -198,8 +198,9 @@ def _groups(
             show("full backup", reader.offset, base.file.size_bytes)
 
     for group, blocks in groupby(reader.blocks(), lambda _: reader.counts[-1].group):
-        saved, old = next(blocks), records(group, blocks)  # noqa: B031 - consumed in order
+        saved = next(blocks)
         assert isinstance(saved, BackupGroup), "the reader checks the order"
+        old = records(group, saved.log_time, blocks)  # noqa: B031 - consumed in order
         yield saved, (one for one in _overlay(old, changes.records(group)) if one[2])
 
 

@@ -7,11 +7,13 @@
     block    = kind (1)  count (4)  length (4)  payload (length)  digest (16)
     item     = key length (4)  value length (4)
                create revision (8)  mod revision (8)  version (8)  lease (8)  key  value
-    lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)  [owner (8)]
+    lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)
+               [owner (8)  [remaining (8)]]
 
 Sizes are in bytes, and integers are big-endian. The ``ending`` flag marks a lease that has expired
 or was revoked, but still has keys to delete. The ``private`` flag marks a lease that was created
-for a single key with a TTL. ``owner`` is the numeric id of the lease's user.
+for a single key with a TTL. ``owner`` is the numeric id of the lease's user. ``remaining`` is the
+time until the lease expires in milliseconds, or 0 for its full TTL. Only archives use it.
 
 The file starts with one HEADER block (a ``BackupHeader``). Each Raft group then has one GROUP block
 (a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks. A LEASES or ITEMS
@@ -73,6 +75,9 @@ OWNED_LEASE = struct.Struct(">qq??Q")
 Clusters use this layout from feature level 5 on (the feature level is the version of a cluster's
 data formats).
 """
+
+TIMED_LEASE = struct.Struct(">qq??Qq")
+"""``OWNED_LEASE`` and the remaining time. Archives use this layout from feature level 8 on."""
 
 
 class BlockKind(IntEnum):
@@ -139,9 +144,7 @@ class BackupItem(NamedTuple):
 
 
 class BackupLease(NamedTuple):
-    """A lease in a backup. Its remaining time is not saved, because a restore resets it to the full
-    TTL.
-    """
+    """A lease in a backup."""
 
     lease: int
     ttl_ms: int
@@ -151,6 +154,8 @@ class BackupLease(NamedTuple):
     """The numeric id of the user who owns the lease, or 0 if no user does. None if the cluster did
     not record lease owners yet (before feature level 5).
     """
+    remaining_ms: int | None = None
+    """If this is None or 0, a restore gives the lease its full TTL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,14 +174,14 @@ class LeasesBlock:
         """Return the leases of this backup block in ID order. Raise CorruptBackup if the block is
         malformed.
         """
-        layout = OWNED_LEASE if len(self.payload) == self.count * OWNED_LEASE.size else LEASE
-        if len(self.payload) != self.count * layout.size:
-            raise CorruptBackup(
-                self.name,
-                self.offset,
-                "a block of the backup file ends with an incomplete lease record",
-            )
-        return [BackupLease(*fields) for fields in layout.iter_unpack(self.payload)]
+        for layout in (LEASE, OWNED_LEASE, TIMED_LEASE):
+            if len(self.payload) == self.count * layout.size:
+                return [BackupLease(*fields) for fields in layout.iter_unpack(self.payload)]
+        raise CorruptBackup(
+            self.name,
+            self.offset,
+            "a block of the backup file ends with an incomplete lease record",
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,13 +244,20 @@ def encode_item(
 
 
 def encode_lease(
-    lease: int, ttl_ms: int, is_ending: bool, is_private: bool, owner: int | None = None
+    lease: int,
+    ttl_ms: int,
+    is_ending: bool,
+    is_private: bool,
+    owner: int | None = None,
+    remaining_ms: int | None = None,
 ) -> bytes:
     """Return the binary record that represents one lease in a backup file.
 
-    >>> LeasesBlock("a.kvb", 0, 1, encode_lease(5, 1000, False, True)).leases()
-    [BackupLease(lease=5, ttl_ms=1000, is_ending=False, is_private=True, owner=None)]
+    >>> LeasesBlock("a.kvb", 0, 1, encode_lease(5, 1000, False, True)).leases()[0][:4]
+    (5, 1000, False, True)
     """
+    if remaining_ms is not None:
+        return TIMED_LEASE.pack(lease, ttl_ms, is_ending, is_private, owner or 0, remaining_ms)
     if owner is None:
         return LEASE.pack(lease, ttl_ms, is_ending, is_private)
     return OWNED_LEASE.pack(lease, ttl_ms, is_ending, is_private, owner)

@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, UNAVAILABLE, WRONG_GROUP, Error
-from kvorum_proto.levels import BACKUP_TIMES_LEVEL, LEASE_OWNERS_LEVEL
+from kvorum_proto.levels import BACKUP_TIMES_LEVEL, EXPIRY_HISTORY_LEVEL, LEASE_OWNERS_LEVEL
 from kvorum_proto.wire.backup_file import checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
@@ -116,7 +116,10 @@ class BackupService:
             start = BackupStart(header=header, group=view.saved)
             start.awaits_confirmation = parsed.can_confirm and header.level >= BACKUP_TIMES_LEVEL
             await self._write(context, BackupChunk(start=start))
-            leases = view.leases(with_owners=header.level >= LEASE_OWNERS_LEVEL)
+            leases = view.leases(
+                with_owners=header.level >= LEASE_OWNERS_LEVEL,
+                with_remaining=parsed.with_remaining and header.level >= EXPIRY_HISTORY_LEVEL,
+            )
             for part in self._slices(view, leases):
                 digest = checksum_of(part.payload)
                 chunk = BackupChunk(leases=part.payload, count=part.count, checksum=digest)

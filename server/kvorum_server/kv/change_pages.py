@@ -2,12 +2,13 @@
 
 from bisect import bisect_right
 
-from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ErrorCode
+from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ErrorCode, EventLeases
 from kvorum_proto.wire.backup_file import encode_lease
 from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import EVENT_KEY, events, mod_revision
 from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.event_search import CURSOR
 from kvorum_server.kv.versions.mvcc import Versions, fill_item, lease_of
 from kvorum_server.kv.versions.scan import Budget
@@ -39,6 +40,7 @@ def fill_changes(
     start = table_prefix(space, Table.EVENT) + first
     for row_key, row in engine.scan(start, table_end(space, Table.EVENT)):
         trailer = trailer_of(row)
+        records = leases_by_position(trailer)
         for index, (_, key, version) in enumerate(events(row)):
             revision = mod_revision(version)
             if revision > until:
@@ -50,11 +52,25 @@ def fill_changes(
                 return CURSOR.pack(row_key[PREFIX_BYTES:], index)
             authors = bisect_right(trailer.revisions, revision)
             author = trailer.authors[authors - 1] if authors else None
-            fill_item(changes.add(time_us=trailer.time_us, author=author).item, key, version)
             identity = lease_of(version)
-            lease = leases.find(identity) if identity else None
-            if lease is not None and not lease.is_ending:
-                record = encode_lease(identity, lease.ttl_ms, False, lease.is_private, lease.owner)
-                page.leases[identity] = record
+            record = records.get(index) if identity else None
+            change = changes.add(time_us=trailer.time_us, author=author, leases=record)
+            fill_item(change.item, key, version)
+            if identity:
+                _describe_lease(page, identity, record, leases)
         skipped = 0
     return b""
+
+
+def _describe_lease(
+    page: ChangePage, identity: int, record: EventLeases | None, leases: LeaseTable
+) -> None:
+    if record is not None:
+        # Release 0.5 does not read `record`, so it needs this copy.
+        encoded = encode_lease(identity, record.ttl_ms, False, record.private, record.owner)
+        page.leases[identity] = encoded
+        return
+    lease = leases.find(identity)
+    if lease is not None and not lease.is_ending:
+        encoded = encode_lease(identity, lease.ttl_ms, False, lease.is_private, lease.owner)
+        page.leases[identity] = encoded

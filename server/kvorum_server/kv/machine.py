@@ -34,8 +34,10 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.levels import (
     DELETE_STEP_LEVEL,
     EXPIRING_KEYS_LEVEL,
+    EXPIRY_HISTORY_LEVEL,
     FEATURE_LEVEL,
     RAISED_LIMITS_LEVEL,
+    RANGE_DELETE_IDS_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
     SWEEP_BUDGET_LEVEL,
@@ -296,7 +298,9 @@ class KvMachine:
         results: list[bytes] = []
         self.hash_due = False
         self._leases.indexes_ttls |= entry.level >= EXPIRING_KEYS_LEVEL
+        self._leases.records_expiry |= entry.level >= EXPIRY_HISTORY_LEVEL
         self._versions.timeline.records_sizes |= entry.level >= UNDO_HISTORY_LEVEL
+        self._versions.timeline.records_range_deletes = entry.level >= RANGE_DELETE_IDS_LEVEL
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
                 submissions = commands_in(entry.payload)

@@ -35,9 +35,10 @@ from kvorum_server.kv.timeline_queries import TimelineQueries
 from kvorum_server.kv.transactions.footprint import footprint_of_range
 from kvorum_server.kv.transactions.transaction import Transactions
 from kvorum_server.kv.versions.compaction import Cleaner
-from kvorum_server.kv.versions.history import History
+from kvorum_server.kv.versions.history import History, current_rows
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
-from kvorum_server.kv.versions.scan import Budget, Marks, Page, RangeScan, Rows, range_rows
+from kvorum_server.kv.versions.past_range import PastRange
+from kvorum_server.kv.versions.scan import Budget, Marks, Page, RangeScan, Rows
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
@@ -110,7 +111,7 @@ class Queries:
             case "validate":
                 return self._validate(query.validate)
             case "history":
-                return self._timeline.history(query.history)
+                return self._timeline.history(query.history, log_time)
             case "time":
                 return self._timeline.revision_at(query.time)
             case "changes":
@@ -180,6 +181,8 @@ class Queries:
         result, versions = Result(), self._versions
         answer = result.changes
         answer.revision, answer.log_time = versions.revision, log_time
+        if self._leases.records_expiry:
+            answer.ttl_renewed_at = self._leases.ttl_renewed_at()
         if query.after_revision != query.until_revision:
             answer.cursor = fill_changes(
                 answer.page, query, versions, self._leases, self._engine, Budget(self._config)
@@ -226,14 +229,19 @@ class Queries:
         snapshot = self._engine.snapshot()
         if query.revision == versions.revision:
             query = _without_revision(query)  # the current rows are faster to read
-        rows = range_rows(snapshot, self._history, versions.recent_deletes, query)
-        # Counts are cached for all users, so they must include every row.
-        if query.readable_bounds and not (query.count_only or query.with_total):
-            rows = _readable(rows, Permissions(tuple(query.readable_bounds), (), frozenset()))
         budget, values = Budget(self._config), versions.values(snapshot)
         page = Page(
             query, versions.revision, Result(), budget, values, etcd_layout=query.etcd_layout
         )
+        rows: Rows
+        if query.revision:
+            slice_rows = self._config.scan_slice_rows
+            rows = PastRange(snapshot, versions, self._history, query, page, slice_rows).rows()
+        else:
+            rows = current_rows(snapshot, versions.space, query)
+        # Counts are cached for all users, so they must include every row.
+        if query.readable_bounds and not (query.count_only or query.with_total):
+            rows = _readable(rows, Permissions(tuple(query.readable_bounds), (), frozenset()))
         is_counted = bool(query.range_end) and (query.with_total or query.count_only)
         start, end, total = b"", b"", None
         # Later pages of a list name a revision and use the marks, because their ranges differ.

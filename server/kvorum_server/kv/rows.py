@@ -20,6 +20,7 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
     meta      "cleared"               -> cleanup cursor
     meta      "hidden"                -> revision (see ``undo_history``)
     meta      "limits"                -> StoredLimits
+    meta      "renewed"               -> stamp of the last keep-alive of a private lease
     meta      "sweep"                 -> CommandBatch with the rest of a large delete
 
 Terms in this list:
@@ -29,7 +30,8 @@ Terms in this list:
   is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
-* A *trailer* holds the wall-clock time and the authors of an entry (see ``timeline``).
+* A *trailer* holds the wall-clock time and the authors of an entry (see ``timeline``), and the
+  leases of the events in its row (see ``event_leases``).
 * A *chunk* is one row of the event table. The events of one entry are packed into one or more
   numbered chunks.
 * A *version* is a header followed by a key's value. The header holds the create and mod revisions,
@@ -106,6 +108,8 @@ EVENT_KEY: Final = struct.Struct(">qH")
 """An event row's key: the last revision that its entry wrote, and the chunk number."""
 
 REVISION: Final = struct.Struct(">q")
+
+STAMP: Final = struct.Struct(">Q")
 
 POINTER: Final = struct.Struct(">BqHI")
 """A pointer: ``HistoryKind.POINTER``, the revision that replaced the value, and the chunk and byte

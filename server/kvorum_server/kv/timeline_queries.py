@@ -17,6 +17,7 @@ from kvorum_server.config import Config
 from kvorum_server.kv.commands.locks import TO_THE_END
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import EVENT_KEY, REVISION_MAX, events, mod_revision
+from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.event_search import CURSOR, EventSearch
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
 from kvorum_server.kv.versions.scan import READ_ROWS, Budget
@@ -52,13 +53,14 @@ class TimelineQueries:
         self._prefix = table_prefix(versions.space, Table.EVENT)
         self._end = table_end(versions.space, Table.EVENT)
 
-    def history(self, query: HistoryQuery) -> Result:
+    def history(self, query: HistoryQuery, log_time: int) -> Result:
         """Return one page of changes, newest first. A page reads about ``scan_slice_rows`` rows."""
         if len(query.cursor) not in (0, CURSOR.size):
             raise Rejection(ErrorCode.INVALID_REQUEST, "the cursor is not from a history result")
         result = Result()
         page = result.history
         page.compacted_revision = self._versions.compacted_revision
+        page.log_time, page.ttl_ms_min = log_time, self._config.lease_ttl_ms_min
         page.SetInParent()
         self._fill(page, query)
         return result
@@ -85,7 +87,7 @@ class TimelineQueries:
             rows_left -= 1 + len(trailer.authors)
             if query.transactions_only and not _has_transaction(trailer, query.started_until_us):
                 continue
-            found = events(row)[:remaining]
+            found, leases = events(row)[:remaining], leases_by_position(trailer)
             rows_left -= len(found)
             for index, (_, key, version) in reversed(list(enumerate(found))):
                 revision = mod_revision(version)
@@ -104,7 +106,9 @@ class TimelineQueries:
                 if 0 < query.limit <= len(page.changes) or is_slow or not budget.take(size):
                     page.cursor = CURSOR.pack(name, index + 1)
                     return
-                change = page.changes.add(time_us=trailer.time_us, author=author)
+                change = page.changes.add(
+                    time_us=trailer.time_us, author=author, leases=leases.get(index)
+                )
                 fill_item(change.item, key, version, keys_only=query.keys_only)
 
     def revision_at(self, query: TimeQuery) -> Result:

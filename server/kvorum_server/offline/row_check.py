@@ -54,6 +54,7 @@ from kvorum_server.kv.rows import (
     SESSION_KEY,
     SESSION_RESULT,
     SESSION_ROW,
+    STAMP,
     TRAILER_LENGTH,
     TTL_COUNT,
     TTL_INDEX,
@@ -73,6 +74,7 @@ from kvorum_server.kv.versions.large_values import (
     value_row_key,
 )
 from kvorum_server.kv.versions.mvcc import lease_of
+from kvorum_server.kv.versions.timeline import trailer_of
 from kvorum_server.offline.report import Findings
 from kvorum_server.storage.data_directory import STATE_DIRECTORY
 from kvorum_server.storage.engine import Engine, space_prefix
@@ -81,6 +83,7 @@ from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rows import (
     KEY_END,
     PREFIX_BYTES,
+    RENEWED,
     DamagedRows,
     MetaRow,
     Table,
@@ -161,7 +164,7 @@ class RowCheck:
             Table.VALUE: self._value,
             Table.HISTORY: self._history,
             Table.EVENT: self._event,
-            Table.META: self._limits,
+            Table.META: self._other_meta,
             Table.SESSION: self._session,
             Table.LEASE: self._lease,
             Table.LEASE_KEY: self._lease_key,
@@ -262,9 +265,13 @@ class RowCheck:
 
     # --- Checks by table ---
 
-    def _limits(self, rest: bytes, row: bytes) -> None:
-        if rest != LIMITS_ROW:
-            return
+    def _other_meta(self, rest: bytes, row: bytes) -> None:
+        if rest == LIMITS_ROW:
+            self._limits(row)
+        elif rest == RENEWED and STAMP.unpack(row)[0] > self._meta_row().stamp:
+            raise InvalidRow("a key with a TTL was renewed after the last applied entry")
+
+    def _limits(self, row: bytes) -> None:
         try:
             stored = decode_limits(self._space, row)
         except DamagedRows as error:
@@ -442,7 +449,9 @@ class RowCheck:
             )
         if last_revision <= meta.compacted_revision:
             return
-        for offset, (previous, key, version) in _events(row):
+        found = list(_events(row))
+        _check_leases(row, [version for _, (_, _, version) in found])
+        for offset, (previous, key, version) in found:
             revision = mod_revision(version)
             if not abs(previous) < revision <= last_revision:
                 raise InvalidRow(
@@ -657,6 +666,17 @@ class RowCheck:
     def _meta_row(self) -> MetaRow:
         assert self.meta is not None, "the meta row must be checked first"
         return self.meta
+
+
+def _check_leases(row: bytes, versions: list[bytes]) -> None:
+    """Raise InvalidRow unless each lease record of an event row fits one of its `versions`."""
+    for record in trailer_of(row).leases:
+        position = record.position
+        if position >= len(versions) or bool(record.ttl_ms) != bool(lease_of(versions[position])):
+            raise InvalidRow(
+                f"the database is corrupt: a row of {len(versions)} change events records a lease "
+                f"that does not fit its event {position}"
+            )
 
 
 def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:

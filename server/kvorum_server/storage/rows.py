@@ -30,6 +30,9 @@ SWEEP: Final = b"sweep"
 HIDDEN: Final = b"hidden"
 """The key suffix of the row with the revision of the last compaction through etcd's API."""
 
+RENEWED: Final = b"renewed"
+"""The key suffix of the row with the log time of the last keep-alive of a key with a TTL."""
+
 CLEARED: Final = b"cleared"
 """The key suffix of the cleanup cursor. Each replica deletes compacted history at its own pace, so
 the state hash omits this row.

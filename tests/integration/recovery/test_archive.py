@@ -149,7 +149,7 @@ async def test_leases_and_users_are_those_of_the_time(site, follower):
     await follower.step()
     header, items, leases = site.state(before)
     assert leases[items[b"long"].lease][1:4] == (3_600_000, False, True)
-    assert leases[items[b"short"].lease].is_ending
+    assert leases[items[b"short"].lease][1:4] == (60_000, False, True)
     assert [user.name for user in header.users.users] == ["ann"]
     header, items, leases = site.state()
     assert (list(header.users.users), b"long" in items, leases) == ([], False, {})

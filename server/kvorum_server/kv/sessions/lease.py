@@ -16,17 +16,18 @@ from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Put, Submission
-from kvorum_proto.levels import DISTINCT_IDS_LEVEL, EXPIRING_KEYS_LEVEL
+from kvorum_proto.levels import DISTINCT_IDS_LEVEL, EXPIRING_KEYS_LEVEL, EXPIRY_HISTORY_LEVEL
 from kvorum_server.cluster_limits import RAISE_REMEDY
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.rows import LEASE_ID
+from kvorum_server.kv.rows import LEASE_ID, STAMP
 from kvorum_server.kv.sessions.lease_state import LeaseState, lease_in, lease_row
 from kvorum_server.kv.sessions.owners import Owners
 from kvorum_server.kv.sessions.session import POSITION_BITS
 from kvorum_server.kv.sessions.ttl_index import TtlIndex
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
+    RENEWED,
     DamagedRows,
     Table,
     escape,
@@ -111,6 +112,7 @@ class LeaseTable:
         "_postponed",
         "_prefix",
         "_private",
+        "_renewed_key",
         "_reserved_keys",
         "_reserved_ttls",
         "_space",
@@ -119,6 +121,7 @@ class LeaseTable:
         "_undo_keys",
         "indexes_ttls",
         "owners",
+        "records_expiry",
         "stalled_until",
         "stamp",
         "user",
@@ -161,6 +164,9 @@ class LeaseTable:
         self._undo_keys: list[tuple[bytes, bytes | None]] = []
         self.indexes_ttls = row_format >= rows_format(EXPIRING_KEYS_LEVEL)
         """Whether new private leases go to the index, and none counts towards ``leases_max``."""
+        self.records_expiry = row_format >= rows_format(EXPIRY_HISTORY_LEVEL)
+        """Whether events record their leases, and ``ttl_renewed_at`` is maintained."""
+        self._renewed_key = table_prefix(space, Table.META) + RENEWED
         self._ttls = TtlIndex(space, overlay)
         self._leases = self._load()
         self._private = sum(lease.is_private for lease in self._leases.values())
@@ -192,6 +198,15 @@ class LeaseTable:
         lease = self.find(identity)
         assert lease is not None, "the lease does not exist"
         return lease
+
+    def ttl_renewed_at(self) -> int:
+        """Return the log time of the last keep-alive of a private lease, or 0.
+
+        A keep-alive writes no event, so a deadline in the history may be outdated. This time shows
+        which deadlines are certain: those of the leases that started later.
+        """
+        row = self._overlay.get(self._renewed_key)
+        return 0 if row is None else int(STAMP.unpack(row)[0])
 
     def users(self) -> set[int]:
         """Return the users that own a lease."""
@@ -348,6 +363,8 @@ class LeaseTable:
             return 0
         ttl_ms, _, _, is_private, keys, owner, is_indexed = lease
         deadline, owner = self.stamp + ttl_ms, owner or self.user
+        if is_private and self.records_expiry:
+            self._overlay.put(self._renewed_key, STAMP.pack(self.stamp))
         self._set(
             identity, LeaseState(ttl_ms, deadline, False, is_private, keys, owner, is_indexed)
         )

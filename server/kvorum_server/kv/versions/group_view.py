@@ -92,16 +92,20 @@ class GroupView:
             log_time=meta.stamp,
         )
 
-    def leases(self, *, with_owners: bool = False) -> Iterator[bytes]:
+    def leases(self, *, with_owners: bool = False, with_remaining: bool = False) -> Iterator[bytes]:
         """Yield the leases in this snapshot in id order, encoded for a backup. Call this before
         :meth:`close`.
         """
         tables = [self._snapshot.scan(*self._bounds(table)) for table in (Table.LEASE, Table.TTL)]
         for row_key, row in merge(*tables, key=lambda row: row[0][PREFIX_BYTES:]):
             (lease,) = LEASE_ID.unpack_from(row_key, PREFIX_BYTES)
-            ttl_ms, _, is_ending, is_private = LEASE_ROW.unpack_from(row)
+            ttl_ms, deadline, is_ending, is_private = LEASE_ROW.unpack_from(row)
             owner = owner_in(row, LEASE_ROW.size) if with_owners else None
-            yield encode_lease(lease, ttl_ms, is_ending, is_private, owner)
+            remaining_ms: int | None = None
+            if with_remaining:
+                # The holder of a granted lease needs the full TTL to find the restored cluster.
+                remaining_ms = max(1, deadline - self.saved.log_time) if is_private else 0
+            yield encode_lease(lease, ttl_ms, is_ending, is_private, owner, remaining_ms)
 
     def items(self) -> Iterator[bytes]:
         """Yield the key-value items in this snapshot in key order, encoded for a backup. Call this
@@ -189,14 +193,16 @@ LEASES_PER_WRITE = 10_000
 def restore_leases(
     engine: Engine, space: int, meta: MetaRow, leases: Iterable[BackupLease]
 ) -> None:
-    """Write a backup's leases. Each gets its full TTL again, unless it was ending."""
+    """Write a backup's leases. One without a remaining time gets its full TTL, unless it was
+    ending.
+    """
     overlay = Overlay(engine)
     ttls = TtlIndex(space, overlay)
-    for number, (identity, ttl_ms, is_ending, is_private, owner) in enumerate(leases):
+    for number, (identity, ttl_ms, is_ending, is_private, owner, remaining_ms) in enumerate(leases):
         if number % LEASES_PER_WRITE == 0:
             ttls.store()
             overlay.flush()
-        deadline = meta.stamp if is_ending else meta.stamp + ttl_ms
+        deadline = meta.stamp if is_ending else meta.stamp + (remaining_ms or ttl_ms)
         lease = LeaseState(ttl_ms, deadline, bool(is_ending), bool(is_private), 1, owner or 0)
         if is_private and meta.format >= rows_format(EXPIRING_KEYS_LEVEL):
             ttls.replace(identity, None, lease)
@@ -258,11 +264,13 @@ def leases_error(last: int, leases: Iterable[BackupLease]) -> str | None:
     >>> leases_error(5, [BackupLease(5, 1000, False, False)])
     'the leases are out of order: lease 5 follows lease 5'
     """
-    for lease, ttl_ms, _, _, _ in leases:
+    for lease, ttl_ms, _, _, _, remaining_ms in leases:
         if lease <= last:
             return f"the leases are out of order: lease {lease} follows lease {last}"
         if not 0 < ttl_ms <= COUNTER_MAX:
             return f"lease {lease} has an invalid ttl of {ttl_ms} ms"
+        if not 0 <= (remaining_ms or 0) <= ttl_ms:
+            return f"lease {lease} has {remaining_ms} ms left, but a ttl of {ttl_ms} ms"
         last = lease
     return None
 

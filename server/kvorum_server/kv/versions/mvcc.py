@@ -11,7 +11,7 @@ overwritten.
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvorum_proto.command_pb2 import EtcdItem, Item, Range
+from kvorum_proto.command_pb2 import EtcdItem, EventLeases, Item, Range
 from kvorum_proto.levels import FORMAT_3_LEVEL, LARGE_VALUES_LEVEL
 from kvorum_server.kv.rows import (
     CHUNK_BYTES,
@@ -32,6 +32,7 @@ from kvorum_server.kv.rows import (
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.cache import RowCache
 from kvorum_server.kv.versions.counts import Counts
+from kvorum_server.kv.versions.event_leases import event_leases
 from kvorum_server.kv.versions.history import current_rows
 from kvorum_server.kv.versions.large_values import (
     LARGE_VERSION_BYTES,
@@ -45,7 +46,7 @@ from kvorum_server.kv.versions.large_values import (
     with_value,
 )
 from kvorum_server.kv.versions.recent_deletes import RecentDeletes
-from kvorum_server.kv.versions.timeline import Timeline, trailer_of
+from kvorum_server.kv.versions.timeline import Timeline, trailer_of, with_leases
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
@@ -69,6 +70,12 @@ DELETION_BYTES: Final = 128
 
 ENTRY_BYTES: Final = 56
 """The approximate size of an event row's key, header and trailer."""
+
+FIELD_HEAD_BYTES: Final = 2
+"""The tag and the length that precede a small protobuf message inside another."""
+
+PARTS_PER_EVENT: Final = 3
+"""A buffered event consists of its header, its key and its version."""
 
 
 class Versions:
@@ -94,6 +101,7 @@ class Versions:
         "_chunks",
         "_current_prefix",
         "_entry_bytes",
+        "_event_leases",
         "_event_prefix",
         "_first_chunk",
         "_hidden_revision",
@@ -147,10 +155,12 @@ class Versions:
         self._level = 0
         self._changed = False
         self._chunks: list[list[bytes]] = [[]]
+        self._event_leases: list[tuple[int, EventLeases]] = []
+        """The leases of the buffered events, each with the index of its event's chunk."""
         self._first_chunk = 0
         self._offset = EVENT_ROW.size
         self._undo: list[tuple[bytes, bytes | None]] | None = None
-        self._savepoint = (0, 0, 0, 0)
+        self._savepoint = (0, 0, 0, 0, 0)
         self.counts = Counts()
         self.superseded_bytes = 0
         """The stored size of the versions overwritten or deleted since this object was created."""
@@ -199,9 +209,14 @@ class Versions:
         self._write_events(head, trailer)
 
     def _write_events(self, head: bytes, trailer: bytes) -> None:
-        for chunk, parts in enumerate(self._chunks, self._first_chunk):
-            key = self._event_prefix + EVENT_KEY.pack(self.revision, chunk)
-            self._overlay.put(key, b"".join([head, *parts, trailer]))
+        leases: dict[int, list[EventLeases]] = {}
+        for index, record in self._event_leases:
+            leases.setdefault(index, []).append(record)
+        self._event_leases.clear()
+        for index, parts in enumerate(self._chunks):
+            key = self._event_prefix + EVENT_KEY.pack(self.revision, self._first_chunk + index)
+            end = with_leases(trailer, leases[index]) if index in leases else trailer
+            self._overlay.put(key, b"".join([head, *parts, end]))
         if self.recent is not None:
             self.recent += self._chunks
         self._chunks, self._first_chunk = [[]], 0
@@ -271,6 +286,7 @@ class Versions:
             len(self._chunks[-1]),
             self._offset,
             self._entry_bytes,
+            len(self._event_leases),
         )
 
     def roll_back(self) -> None:
@@ -284,7 +300,8 @@ class Versions:
             else:
                 self._overlay.put(key, row)
             self._cache.forget(key)
-        chunks, parts, self._offset, self._entry_bytes = self._savepoint
+        chunks, parts, self._offset, self._entry_bytes, records = self._savepoint
+        del self._event_leases[records:]
         del self._chunks[chunks:]
         del self._chunks[-1][parts:]
         self._leases.roll_back()
@@ -335,7 +352,7 @@ class Versions:
         `chunk`.
         """
         parts = self._chunks[chunk]
-        for index in range(1, len(parts), 3):
+        for index in range(1, len(parts), PARTS_PER_EVENT):
             version = parts[index + 1]
             if parts[index] == key and mod_revision(version) == revision:
                 return version
@@ -363,6 +380,7 @@ class Versions:
             if chunk == REFERENCE_CHUNK:
                 previous = -previous
             number += 1
+        record = event_leases(self._leases, old_lease, lease) if lease or old_lease else None
         if lease != old_lease:
             self._leases.move(escaped, old_lease, lease)
         if len(value) + REFERENCE_BYTES >= LARGE_VERSION_BYTES and self._level >= FORMAT_3_LEVEL:
@@ -372,6 +390,8 @@ class Versions:
         else:
             version = self._record(key, value, previous, create_revision, number, lease)
             self._cache.put(current, version)
+        if record is not None:
+            self._record_leases(record)
         self._set_current(current, old, version)
 
     def delete(self, key: bytes) -> bool:
@@ -383,7 +403,9 @@ class Versions:
             return False
         self.counts.add(current, -1)
         _, previous, _, lease, chunk, offset = VERSION.unpack_from(old)
+        record: EventLeases | None = None
         if lease:
+            record = event_leases(self._leases, lease, 0)
             self._leases.move(escaped, lease, 0)
         revision = self.revision + 1
         assert previous <= revision, "the deleted version is from a future revision"
@@ -391,6 +413,8 @@ class Versions:
         copied = len(old) if previous <= self.compacted_revision else 0
         self.deletion_bytes += DELETION_BYTES + 3 * len(key) + copied
         self._record(key, b"", -previous if chunk == REFERENCE_CHUNK else previous, 0, 0, 0)
+        if record is not None:
+            self.deletion_bytes += self._record_leases(record)
         tombstone = self._history_prefix + escaped + REVISION.pack(revision)
         self._cache.put(current, None)
         self._set_current(current, old, None)
@@ -460,6 +484,14 @@ class Versions:
         self._entry_bytes += size
         self._changed = True
         return version
+
+    def _record_leases(self, record: EventLeases) -> int:
+        """Attach `record` to the last event, and return the bytes that this adds."""
+        record.position = len(self._chunks[-1]) // PARTS_PER_EVENT - 1
+        self._event_leases.append((len(self._chunks) - 1, record))
+        size: int = record.ByteSize() + FIELD_HEAD_BYTES
+        self._entry_bytes += size
+        return size
 
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int

@@ -12,7 +12,7 @@ From level 7, every entry has a trailer, which also records sizes for ``undo_his
 import struct
 from typing import Final
 
-from kvorum_proto.command_pb2 import Author, EventTrailer, Submission
+from kvorum_proto.command_pb2 import Author, EventLeases, EventTrailer, Submission
 from kvorum_proto.levels import TIMELINE_LEVEL
 from kvorum_server.kv.rows import EVENT_KEY, TRAILER_LENGTH, events_end
 from kvorum_server.storage.engine import RowSource
@@ -41,6 +41,14 @@ def trailer_of(row: bytes) -> EventTrailer:
     return EventTrailer.FromString(tail[: -TRAILER_LENGTH.size] if tail else b"")
 
 
+def with_leases(end: bytes, leases: list[EventLeases]) -> bytes:
+    """Add `leases` to `end`, which is an encoded trailer and its length."""
+    # Concatenated protobuf messages are merged.
+    added: bytes = EventTrailer(leases=leases).SerializeToString(deterministic=True)
+    encoded = end[: -TRAILER_LENGTH.size] + added
+    return encoded + TRAILER_LENGTH.pack(len(encoded))
+
+
 class Timeline:
     """Builds the trailer of the log entry that is being applied."""
 
@@ -55,6 +63,7 @@ class Timeline:
         "_user_author",
         "_view",
         "author",
+        "records_range_deletes",
         "records_sizes",
         "time_us",
     )
@@ -68,6 +77,7 @@ class Timeline:
         self._last_revision = 0
         self._total_bytes = 0
         self.records_sizes = False
+        self.records_range_deletes = False
         self._user = 0
         self._user_author: Author = NO_AUTHOR
         self.time_us = 0
@@ -109,6 +119,9 @@ class Timeline:
         if arm == "lease_expire":
             self.author = EXPIRY
             return
+        if arm == "delete_range" and self.records_range_deletes and submission.delete_range.id:
+            self.author = Author(user=user, range_delete=submission.delete_range.id)
+            return
         if arm == "lease_revoke":
             user = user or submission.author
         if user != self._user:
@@ -138,6 +151,7 @@ class Timeline:
 
     def extend_entry(self, trailer: EventTrailer, revision: int, size_bytes: int) -> bytes:
         """Add `size_bytes` to the last entry's `trailer`, and return the end of its next rows."""
+        trailer.ClearField("leases")  # they belong to the row from which `trailer` was read
         if self.records_sizes:
             trailer.entry_bytes += size_bytes
             self._total_bytes = trailer.earlier_bytes + trailer.entry_bytes

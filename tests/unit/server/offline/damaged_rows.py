@@ -18,12 +18,15 @@ from kvorum_server.kv.rows import (
     REQUEST_PERIOD,
     REVISION,
     SESSION_KEY,
+    STAMP,
     VERSION,
     HistoryKind,
+    events_end,
 )
 from kvorum_server.kv.versions.large_values import SUMMARY_BYTES
+from kvorum_server.kv.versions.timeline import with_leases
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.rows import MetaRow, Table, escape, table_prefix
+from kvorum_server.storage.rows import RENEWED, MetaRow, Table, escape, table_prefix
 from tests.unit.server.multigroup.manager_setup import GROUP
 
 Rows = dict[bytes, bytes | None]
@@ -42,6 +45,17 @@ def newest_row(engine: RocksEngine, space: int, table: Table) -> tuple[bytes, by
 
 def truncated_limits(engine: RocksEngine, space: int) -> Rows:
     return {MetaRow.key(space) + b"limits": wire.StoredLimits(values=[1]).SerializeToString()}
+
+
+def future_renewal(engine: RocksEngine, space: int) -> Rows:
+    return {MetaRow.key(space) + RENEWED: STAMP.pack(2**62)}
+
+
+def lease_of_a_missing_event(engine: RocksEngine, space: int) -> Rows:
+    key, row = newest_row(engine, space, Table.EVENT)
+    end = events_end(row)
+    trailer = with_leases(row[end:] or bytes(4), [wire.EventLeases(position=999, ttl_ms=500)])
+    return {key: bytes([row[0] | 0x80]) + row[1:end] + trailer}
 
 
 def changed_value(engine: RocksEngine, space: int) -> Rows:
@@ -229,6 +243,8 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (lost_event, "is missing or has a different key or value"),
     (short_event, "a stored change event is truncated"),
     (future_event, "the group is only at revision"),
+    (lease_of_a_missing_event, "records a lease that does not fit its event 999"),
+    (future_renewal, "renewed after the last applied entry"),
     (lost_history, "but that version of the key is missing from storage"),
     (unknown_history, "unknown type code 9"),
     (future_session, "but the replica has applied only up to entry"),

@@ -374,9 +374,20 @@ def test_leases_are_restored_with_their_keys(tmp_path: Path) -> None:
     assert list(due.lease_expire.leases) == [5]
 
 
+def test_key_with_a_ttl_is_restored_with_its_remaining_time(tmp_path: Path) -> None:
+    leases = [BackupLease(5, 9000, False, True, 0, remaining_ms=1000)]
+    file_of(tmp_path / "a.kvb", [ITEMS[0]._replace(lease=5)], leases=leases, level=8)
+    restore(restore_options(tmp_path), ignore_progress)
+    with contextlib.closing(RocksEngine(tmp_path / "n1" / "state", Config())) as engine:
+        (space,) = engine.spaces()
+        lease = LeaseTable(space, Overlay(engine), Config()).find(5)
+    assert (lease.ttl_ms, lease.deadline) == (9000, GROUP.log_time + 1000)
+
+
 @pytest.mark.parametrize(
     ("leases", "reason"),
     [
+        ([BackupLease(5, 9, False, True, 0, remaining_ms=10)], "10 ms left, but a ttl of 9 ms"),
         ([], "lease 5, which is not in the backup"),
         ([BackupLease(5, 0, False, False)], "an invalid ttl of 0 ms"),
         ([BackupLease(5, 9, False, False), BackupLease(4, 9, False, False)], "are out of order"),

@@ -1,0 +1,36 @@
+"""Records the leases of events. From feature level 8.
+
+A lease row is deleted when its lease ends, so the history needs its own copy. A write records the
+lease of the new version, which an archive needs. A change that removes a key's TTL records that
+deadline too, because undo needs it even if the write that set the TTL has been compacted.
+
+The records are in the trailer of the event's row, so they are compacted with the event.
+"""
+
+from kvorum_proto.command_pb2 import EventLeases, EventTrailer
+from kvorum_server.kv.sessions.lease import LeaseTable
+
+
+def event_leases(leases: LeaseTable, old_lease: int, new_lease: int) -> EventLeases | None:
+    """Return the record of a change that is about to move a key between two leases (0 for none).
+    Return None if there is nothing to record.
+    """
+    if not leases.records_expiry:
+        return None
+    record: EventLeases | None = None
+    new = leases.find(new_lease) if new_lease else None
+    if new is not None:
+        record = EventLeases()
+        record.ttl_ms, record.deadline = new.ttl_ms, new.deadline
+        record.private, record.owner = new.is_private, new.owner
+    old = leases.find(old_lease) if old_lease and old_lease != new_lease else None
+    if old is not None and old.is_private and not old.is_ending:
+        if record is None:
+            record = EventLeases()
+        record.removed_lease, record.removed_deadline = old_lease, old.deadline
+    return record
+
+
+def leases_by_position(trailer: EventTrailer) -> dict[int, EventLeases]:
+    """Return the records of an event row, by the position of their events in the row."""
+    return {one.position: one for one in trailer.leases}
