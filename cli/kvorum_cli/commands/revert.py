@@ -60,6 +60,7 @@ DIFF_LINES_MAX = 2000
 @click.option("--to", type=Point(), metavar="REVISION|TIME", help="The state to return to.")
 @click.option("--before", type=Point(), metavar="REVISION|TIME", help="The first change to undo.")
 @click.option("--from-backup", metavar="FILE|ARCHIVE", help="Read the state from a backup.")
+@click.option("--with-ttl", is_flag=True, help="Also revert unexpired keys that had a TTL.")
 @click.option("--skip-conflicts", is_flag=True, help="Omit keys that change after the preview.")
 @click.option("--diff", is_flag=True, help="Show how the values will change.")
 @click.option("--dry-run", is_flag=True, help="List all keys that differ; write nothing.")
@@ -74,6 +75,7 @@ def revert(
     to: int | datetime | None,
     before: int | datetime | None,
     from_backup: str | None,
+    with_ttl: bool,
     skip_conflicts: bool,
     diff: bool,
     dry_run: bool,
@@ -90,6 +92,8 @@ def revert(
         raise click.UsageError("give either KEY, --prefix or --everything")
     if "" in (key, prefix):
         raise click.UsageError("KEY or --prefix is empty; name the keys, or use --everything")
+    if with_ttl and from_backup is not None:
+        raise click.UsageError("--with-ttl requires the cluster's history; omit --from-backup")
     name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
     patterns = [os.fsencode(one) for one in match]
     with (
@@ -107,6 +111,7 @@ def revert(
                 to=to,
                 before=before,
                 from_backup=source,
+                with_ttl=with_ttl,
                 diff=diff,
                 dry_run=True,
                 read_progress=show,
@@ -116,6 +121,8 @@ def revert(
         for word in call(lambda kv: _unmatched(kv, name, stem, patterns)):
             earlier = "" if only or exclude else ", now or in the earlier state"
             write_note(f"no key matches {escape(word)}{earlier}")
+    if plan.skipped and from_backup is None and not with_ttl:
+        write_note("keys that had a TTL are skipped unless you add --with-ttl")
     _carry_out(plan, skip_conflicts=skip_conflicts, diff=diff, dry_run=dry_run, yes=yes)
 
 
@@ -210,6 +217,8 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
                 write(f"  {line}")
     if limit and plan.writes + plan.skipped > limit:
         write(f"and {plan.writes + plan.skipped - limit} more; --dry-run lists all")
+    if plan.expiring:
+        write(f"giving {key_count(plan.expiring)} the rest of the earlier TTL")
     if plan.skipped:
         write(f"skipping {key_count(plan.skipped)} with a lease")
     if set(plan.authors.values()) - {"(anonymous)"}:
@@ -271,6 +280,7 @@ def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
         "target": plan.target,
         "source": plan.source,
         **{name: getattr(plan, name) for name in ("restored", "changed", "deleted", "skipped")},
+        "expiring": plan.expiring,
         "atomic": plan.atomic,
         "dry_run": dry_run,
         "written": written,

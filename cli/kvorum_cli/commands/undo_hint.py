@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
+from kvorum._undo.removed_ttls import records_ttls
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import as_typed, write_note
 from kvorum_proto.times import MICROSECOND
@@ -24,12 +25,14 @@ class UndoHint:
     is_inexact: bool = False
     """Whether the change may also have deleted values that were written after `point`."""
     point: int | datetime | None = None
+    restores_ttls: bool = False
 
     async def prepare(self, client: AsyncClient) -> None:
         """Record the state before the change."""
         # The change may work without read permission, feature level 6 or correct clocks.
         with suppress(InvalidRequest, PermissionDenied):
             self.point = await client.restore_point(prefix=self.prefix)
+        self.restores_ttls = records_ttls(client._caller)
 
     async def advance_to_delete(self, client: AsyncClient) -> None:
         """Move a time to just before the first delete, to include the writes since `prepare`."""
@@ -56,14 +59,16 @@ class UndoHint:
             return
         target = self.point.isoformat() if isinstance(self.point, datetime) else str(self.point)
         words = ["--prefix", os.fsdecode(self.prefix)] if self.prefix else ["--everything"]
-        words += [*self.options, "--to", target]
+        words += [*self.options, *(["--with-ttl"] if self.restores_ttls else []), "--to", target]
         chosen = settings()
         chosen = replace(chosen, namespace=chosen.namespace_or_default or chosen.namespace)
         for field in CONNECTION:
             if (value := getattr(chosen, field)) is not None:
                 words += [f"--{field.replace('_', '-')}", value]
         caution = " (check its preview for other keys)" if self.is_wider else ""
-        caution += ", except for values written during the delete" if self.is_inexact else ""
+        omitted = [] if self.restores_ttls else ["keys with a TTL"]
+        omitted += ["values written during the delete"] if self.is_inexact else []
+        caution += f", except for {' and '.join(omitted)}" if omitted else ""
         write_note(f"to undo{caution}: kvorum revert {' '.join(map(as_typed, words))}")
 
 

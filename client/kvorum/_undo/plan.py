@@ -16,6 +16,7 @@ from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._io.caller import Caller
 from kvorum._operations import REQUEST_BYTES_MAX
 from kvorum._types import Item
+from kvorum._undo.removed_ttls import RemovedTtls
 from kvorum._undo.selection import Selection
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.times import from_microseconds
@@ -23,15 +24,33 @@ from kvorum_proto.wire.backup_file import BackupError, BackupReader, ItemsBlock,
 from kvorum_proto.wire.tokens import partition_of
 
 Action: TypeAlias = Literal["restore", "change", "delete", "skip"]
-Row: TypeAlias = tuple[Action, bytes, bytes | None, int]
-"""An action, its key, the value to write, and the key's revision at the preview (0 if absent)."""
-Difference: TypeAlias = tuple[Action, bytes, bytes | None, Item | None]
-"""A `Row` with the current item in place of its revision."""
 
 BATCH_KEYS_MAX = 500
 """Per partition. Each key is read and written, and ``transaction_keys_max`` defaults to 1000."""
 BATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
-ROW_OVERHEAD_BYTES = 40
+ROW_OVERHEAD_BYTES = 48
+
+
+class Row(NamedTuple):
+    """One step of a revert. `value` is None for a delete."""
+
+    action: Action
+    key: bytes
+    value: bytes | None
+    revision: int
+    """The key's revision at the preview, or 0 if it was absent."""
+    deadline: int = 0
+    """The log time at which the written key expires, or 0 if it is permanent."""
+
+
+class Difference(NamedTuple):
+    """A `Row` with the current item in place of its revision."""
+
+    action: Action
+    key: bytes
+    value: bytes | None
+    current: Item | None
+    deadline: int = 0
 
 
 class Spool:
@@ -64,7 +83,8 @@ class RevertStep(NamedTuple):
     Attributes:
         action: `"restore"` for a key that was deleted, `"change"` for one whose value differs or
             that got a lease, `"delete"` for one that did not exist, or `"skip"` for one that had a
-            lease or is new and has one.
+            lease or is new and has one. With `with_ttl`, a key that had a TTL and would still exist
+            is not skipped.
         key: The key.
         value: The value to write, or None.
     """
@@ -85,6 +105,7 @@ class Revert:
         changed: The number of keys whose value is changed back.
         deleted: The number of keys to delete.
         skipped: The number of keys that differ, but are left to their lease.
+        expiring: The number of restored or changed keys that get the rest of their earlier TTL.
         time: The time of the earlier state, or None for a revision.
         revision: The revision of the earlier state, or None for a time or a backup.
         target: The earlier state as text. A preview includes the time of a revision.
@@ -95,7 +116,9 @@ class Revert:
         conflicts: The keys that were not written because they changed after the preview.
     """
 
-    source: str | None = None  # older pickles lack it
+    # Older pickles lack these attributes.
+    source: str | None = None
+    expiring = 0
 
     def __init__(self, caller: Caller, point: int | datetime) -> None:
         self.restored = self.changed = self.deleted = self.skipped = 0
@@ -169,11 +192,13 @@ class Revert:
     async def _fill(self, rows: AsyncIterator[Difference], table: RoutingTable, diff: bool) -> None:
         """Store `rows` in batches that each fit in a transaction."""
         self._replaced = {} if diff else None
-        batch: list[Row] = []
-        skips: list[Row] = []
+        batch: list[tuple[object, ...]] = []
+        skips: list[tuple[object, ...]] = []
         keys, sizes, actions = Counter[int](), Counter[int](), Counter[Action]()
-        async for action, key, value, current in rows:
-            row = action, key, value, current.mod_revision if current else 0
+        async for action, key, value, current, deadline in rows:
+            # The spool accepts only plain tuples.
+            row = tuple(Row(action, key, value, current.mod_revision if current else 0, deadline))
+            self.expiring += bool(deadline)
             if current and self._replaced is not None:
                 self._replaced[key] = self._spool.add([current.value])
             actions[action] += 1
@@ -199,26 +224,38 @@ class Revert:
 
 
 async def differences(
-    wanted: AsyncIterator[Item], current: AsyncIterator[Item], selection: Selection
+    wanted: AsyncIterator[Item],
+    current: AsyncIterator[Item],
+    selection: Selection,
+    ttls: RemovedTtls | None = None,
 ) -> AsyncIterator[Difference]:
-    """Yield the selected rows that turn `current` into `wanted`. Both are in key order."""
+    """Yield the selected rows that turn `current` into `wanted`. Both are in key order.
+
+    A wanted key with a lease is skipped, unless `ttls` has its deadline.
+    """
     old, new = await anext(wanted, None), await anext(current, None)
     row: Difference | None
     while old or new:
-        for item in filter(None, (old, new)):
-            selection.observe(item.key)
+        for observed in filter(None, (old, new)):
+            selection.observe(observed.key)
         if old and (not new or old.key < new.key):
-            row, lease = ("restore", old.key, old.value, None), old.lease
+            row, item = Difference("restore", old.key, old.value, None), old
             old = await anext(wanted, None)
         elif new and (not old or new.key < old.key):
-            row, lease = ("delete", new.key, None, new), new.lease
+            row, item = Difference("delete", new.key, None, new), new
             new = await anext(current, None)
         elif old and new:
             differs = old.value != new.value or bool(old.lease) != bool(new.lease)
-            row, lease = ("change", new.key, old.value, new) if differs else None, old.lease
+            row, item = Difference("change", new.key, old.value, new) if differs else None, old
             old, new = await anext(wanted, None), await anext(current, None)
-        if row and row[0] in selection.actions and row[1] in selection:
-            yield ("skip", row[1], None, None) if lease else row
+        if not (row and row.action in selection.actions and row.key in selection):
+            continue
+        if not item.lease:
+            yield row
+        elif ttls and row.action != "delete" and (deadline := await ttls.deadline_of(item)):
+            yield row._replace(deadline=deadline)
+        else:
+            yield Difference("skip", row.key, None, None)
 
 
 class BackupState:
@@ -242,8 +279,8 @@ class BackupState:
     ) -> AsyncIterator[Difference]:
         """Yield the rows that turn `current` into this state, except in omitted partitions."""
         async for row in differences(self._items, current, selection):
-            if self._doubtful and row[0] == "delete":
-                group = partition_of(namespace + row[1], self._header.partitions) + 1
+            if self._doubtful and row.action == "delete":
+                group = partition_of(namespace + row.key, self._header.partitions) + 1
                 if group in self._doubtful:
                     self._keys[group] += 1
                     if self._is_marked:

@@ -23,16 +23,22 @@ from kvorum._kv.timeline import Timeline
 from kvorum._transactions.transactions import Transaction
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum._undo.plan import Revert, Row, differences
+from kvorum._undo.removed_ttls import RemovedTtls, TtlClock, records_ttls
 from kvorum._undo.review import review
 from kvorum._undo.selection import Selection
 from kvorum._undo.snapshots import past, present
 from kvorum._undo.sources import read_source
 from kvorum._undo.target import point_of, preceding, reject_unix_time
+from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 
 READ_KEYS_MAX = 64
 """The keys that are read at a time after a conflict. Their values may be large."""
 BACKUP_HINT = (
     "for an older state, give a backup or an archive as --from-backup (Python: from_backup)"
+)
+TTLS_NOT_RECORDED = (
+    f"keys with a TTL are not restored, because the history records TTLs only from feature level "
+    f"{EXPIRY_HISTORY_LEVEL}"
 )
 
 
@@ -51,6 +57,7 @@ class RevertMethods(KeyValue):
         to: int | Time | None = None,
         before: int | Time | None = None,
         from_backup: str | os.PathLike[str] | BinaryIO | None = None,
+        with_ttl: bool = False,
         skip_conflicts: bool = False,
         diff: bool = False,
         dry_run: bool = False,
@@ -60,7 +67,8 @@ class RevertMethods(KeyValue):
         """Return a key, or all keys with a prefix, to an earlier state.
 
         Deleted keys are restored, changed keys get their earlier value, and newer keys are deleted.
-        Keys that had a lease, and newer keys that have one, are skipped. See also `apply_revert`.
+        Keys that had a lease, and newer keys that have one, are skipped, but see `with_ttl`.
+        See also `apply_revert`.
 
         Args:
             key: A single key.
@@ -74,6 +82,8 @@ class RevertMethods(KeyValue):
             before: Instead of `to`, the revision or the time of the first change to undo.
             from_backup: Instead of `to`, the path of a backup, or a backup open for binary reading.
                 With a time as `to`, an archive: a directory or `s3://BUCKET/PREFIX`.
+            with_ttl: Also revert the keys that had a TTL and would not have expired yet. They get
+                their remaining time. Requires feature level 8, and excludes `from_backup`.
             skip_conflicts: As in `apply_revert`.
             diff: Keep the current values for `Revert.replaced`.
             dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`.
@@ -108,6 +118,11 @@ class RevertMethods(KeyValue):
             raise InvalidRequest(
                 "give exactly one of to, before and from_backup, or an archive with to"
             )
+        if with_ttl and from_backup is not None:
+            raise InvalidRequest(
+                "with_ttl requires the cluster's history, so it cannot be combined with "
+                "from_backup; omit one of them"
+            )
         point, namespace = point_of(to, before), self._caller.name_prefix
         timeline = await Timeline.of(self._caller, *selection.range, timeout, "revert")
         table = await self._caller.table("revert", timeout)
@@ -117,10 +132,13 @@ class RevertMethods(KeyValue):
             try:
                 point = point if before is None else await preceding(timeline, point)
                 plan = Revert(self._caller, point)
-                rows = differences(await past(timeline, point), await present(timeline), selection)
-                await plan._fill(rows, table, diff)
+                wanted, current = await past(timeline, point), await present(timeline)
+                ttls = RemovedTtls(timeline, await timeline.at(point)) if with_ttl else None
+                await plan._fill(differences(wanted, current, selection, ttls), table, diff)
             except Compacted as error:
                 raise Compacted(f"{error}; {BACKUP_HINT}", error.oldest_revision) from None
+            if with_ttl and plan.skipped and not records_ttls(self._caller):
+                plan.warnings += (TTLS_NOT_RECORDED,)
         else:
             backup = await read_source(self._caller, from_backup, point, selection, read_progress)
             plan, current = Revert(self._caller, backup.time), await present(timeline)
@@ -176,7 +194,7 @@ class RevertMethods(KeyValue):
         conflicts: list[bytes] = []
         handled, is_atomic = 0, plan.atomic and not skip_conflicts
         for location in plan._batches:
-            rows = list(plan._spool.read([location]))
+            rows = [Row(*row) for row in plan._spool.read([location])]
             try:
                 conflicts += await self._write_batch(rows, is_atomic, timeout)
             except KvorumError as error:
@@ -203,34 +221,68 @@ class RevertMethods(KeyValue):
         """Write `rows` in one transaction, and return the keys that have changed instead."""
         conflicts: list[bytes] = []
         while rows and not (conflicts and is_atomic):
+            ttls = await self._remaining_ttls(rows, timeout)
+            rows = _without_expired(rows, ttls)
             with suppress(Conflict):
                 async with Transaction(self._caller, "2pc", self._caller.seconds(timeout)) as t:
-                    for _, key, value, revision in rows:
+                    for _, key, value, revision, _ in rows:
                         t._parts.remember(key, Item(key, b"", 0, revision, 0))
                         if value is None:
                             t.delete(key)
                         else:
-                            t.put(key, value, keep_ttl=False)
+                            t.put(key, value, ttl=ttls.get(key), keep_ttl=False)
                 break
             unchanged, reverted = [], []
             for start in range(0, len(rows), READ_KEYS_MAX):
                 step = rows[start : start + READ_KEYS_MAX]
-                items = await self.get_many([row[1] for row in step], timeout=timeout)
+                items = await self.get_many([row.key for row in step], timeout=timeout)
                 for row in step:
-                    _, key, value, revision = row
-                    item = items[key]
-                    if (item.mod_revision if item else 0) == revision:
+                    item = items[row.key]
+                    if (item.mod_revision if item else 0) == row.revision:
                         unchanged.append(row)
-                    # An interrupted attempt may have written the key.
-                    elif (item.value if item else None) != value or (item and item.lease):
-                        conflicts.append(key)
+                    elif _is_reverted(row, item):  # by an interrupted attempt
+                        reverted.append(row.key)
                     else:
-                        reverted.append(key)
+                        conflicts.append(row.key)
             if is_atomic and unchanged and not conflicts:
                 # An atomic attempt writes all keys, so another transaction wrote these.
                 conflicts = reverted
             rows = unchanged
         return conflicts
+
+    async def _remaining_ttls(
+        self, rows: list[Row], timeout: Duration | None
+    ) -> dict[bytes, float]:
+        """Return the TTLs, in seconds, of the `rows` whose deadline has not passed."""
+        table = await self._caller.table("revert", timeout)
+        clocks: dict[int, TtlClock] = {}
+        ttls: dict[bytes, float] = {}
+        for row in rows:
+            if not row.deadline:
+                continue
+            group = table.group_of(row.key)
+            if group not in clocks:
+                clocks[group] = await TtlClock.read(self._caller, group, row.key, timeout)
+            if ttl := clocks[group].ttl_until(row.deadline):
+                ttls[row.key] = ttl
+        return ttls
+
+
+def _without_expired(rows: list[Row], ttls: dict[bytes, float]) -> list[Row]:
+    """Adjust the rows whose TTL has run out since the preview, so that their keys end up absent."""
+    kept = []
+    for row in rows:
+        if not row.deadline or row.key in ttls:
+            kept.append(row)
+        elif row.revision:
+            kept.append(Row("delete", row.key, None, row.revision))
+    return kept
+
+
+def _is_reverted(row: Row, item: Item | None) -> bool:
+    if item is None:
+        return row.value is None
+    return item.value == row.value and bool(item.lease) == bool(row.deadline)
 
 
 def _conflict(plan: Revert, written: int) -> RevertConflict:

@@ -79,6 +79,19 @@ def test_undo_of_import_and_range_delete_restores_the_state(store, undo_of, tmp_
         assert values(store) == {keys[0].encode(): b"old"}
 
 
+def test_undo_of_delete_restores_keys_with_their_remaining_ttl(store, undo_of, capsysbinary):
+    for number in range(20):
+        store.put(f"session/{number}", "", ttl=3600)
+    undo = undo_of("delete", "--prefix", "session/")
+    assert run([word for word in undo if word != "--with-ttl"]) == 0
+    assert b"skipped unless you add --with-ttl" in capsysbinary.readouterr().err
+    assert values(store) == {}
+    assert run(undo) == 0
+    remaining = [store.lease_info(item.lease).remaining for item in store.scan()]
+    assert len(remaining) == 20
+    assert all(3500 < seconds < 3600 for seconds in remaining)
+
+
 @pytest.mark.parametrize(("prefix", "count"), [("{atomic}", 1100), ("spread/", 30)])
 async def test_prefix_delete_is_one_revision_or_transaction(kv, undo_of, prefix, count):
     stem = f"team/{prefix}".encode()
@@ -106,3 +119,13 @@ def test_wrong_client_clock_affects_only_ages(store, undo_of, monkeypatch, error
     store.revert(prefix="clock/", to=str(rejection.value).split()[-1], dry_run=True)
     with pytest.raises(InvalidRequest, match="replace the age"):
         store.revert(prefix="clock/", before="0s ago")
+
+
+def test_hint_below_level_8_states_that_it_omits_ttls(tmp_path, capsys):
+    with reusable_cluster(tmp_path, 1, options=["--initial-level", "7"]) as old:
+        options = ["--endpoints", old.endpoints, "--timeout", str(WAIT_TIMEOUT_SECONDS)]
+        assert run([*options, "put", "session/1", "", "--ttl", "3600"]) == 0
+        assert run([*options, "delete", "--prefix", "session/"]) == 0
+    hint = capsys.readouterr().err
+    assert "to undo, except for keys with a TTL: kvorum revert" in hint
+    assert "--with-ttl" not in hint

@@ -1,0 +1,114 @@
+"""Reverts of keys with a TTL, on a simulated node."""
+
+import asyncio
+import io
+import pickle
+
+import pytest
+
+from kvorum import InvalidRequest, RevertConflict
+from kvorum._undo.removed_ttls import TtlClock
+from tests.simulator.scenarios.process_cluster import run_client
+
+
+async def remaining(kv, key):
+    return (await kv.lease_info((await kv.get(key)).lease)).remaining
+
+
+async def keys(kv):
+    return [item.key async for item in kv.scan(prefix="s/")]
+
+
+def test_remaining_time_below_the_shortest_ttl_counts_as_expired():
+    clock = TtlClock(log_time=5000, ttl_ms_min=1000)
+    assert [clock.ttl_until(deadline) for deadline in (4000, 5999, 6000)] == [None, None, 1.0]
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_deleted_and_overwritten_keys_get_their_remaining_time(partitions):
+    async def program(kv):
+        for name in ("deleted", "overwritten", "refreshed", "renewed"):
+            await kv.put(f"s/{name}", "old", ttl=100)
+        await kv.put("s/expired", "old", ttl=15)
+        await kv.put("s/revoked", "old", ttl=100)
+        await kv.put("s/granted", "old", lease=await kv.grant_lease(ttl=100))
+        await asyncio.sleep(10)
+        await kv.keep_alive((await kv.get("s/renewed")).lease)
+        point = await kv.restore_point(prefix="s/")
+        await kv.put("s/refreshed", "new", ttl=1000)
+        await kv.revoke_lease((await kv.get("s/revoked")).lease)
+        await kv.delete_range(prefix="s/")
+        await kv.put("s/overwritten", "new")
+        await asyncio.sleep(10)
+        released = await kv.revert(prefix="s/", to=point, dry_run=True)
+        assert (released.writes, released.skipped) == (0, 7)
+        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
+        assert (plan.restored, plan.changed, plan.expiring, plan.skipped) == (3, 1, 4, 3)
+        await asyncio.sleep(10)
+        await kv.apply_revert(pickle.loads(pickle.dumps(plan)))
+        expected = {b"s/deleted": 70, b"s/overwritten": 70, b"s/refreshed": 70, b"s/renewed": 80}
+        assert {key: await remaining(kv, key) for key in await keys(kv)} == pytest.approx(
+            expected, abs=1
+        )
+        assert {item.value async for item in kv.scan(prefix="s/")} == {b"old"}
+        await kv.apply_revert(plan)  # a retry finds its own writes
+        assert plan.conflicts == ()
+
+    run_client(program, partitions=partitions)
+
+
+def test_key_that_expires_after_the_preview_is_not_revived():
+    async def program(kv):
+        await kv.put("s/long", "", ttl=100)
+        await kv.put("s/short", "", ttl=5)
+        await kv.put("s/overwritten", "", ttl=5)
+        point = await kv.restore_point(prefix="s/")
+        await kv.delete_range(prefix="s/")
+        await kv.put("s/overwritten", "permanent")
+        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
+        alone = await kv.revert("s/short", to=point, with_ttl=True, dry_run=True)
+        assert (plan.writes, alone.writes) == (3, 1)
+        await asyncio.sleep(4.5)
+        await kv.apply_revert(alone)
+        await kv.apply_revert(plan)
+        assert await keys(kv) == [b"s/long"]
+        await kv.apply_revert(plan)
+        assert await keys(kv) == [b"s/long"]
+
+    run_client(program)
+
+
+def test_permanent_write_of_the_same_value_after_the_preview_is_a_conflict():
+    async def program(kv):
+        written = await kv.put("s/key", "same", ttl=100)
+        await kv.delete("s/key")
+        plan = await kv.revert("s/key", to=written.revision, with_ttl=True, dry_run=True)
+        await kv.put("s/key", "same")
+        with pytest.raises(RevertConflict):
+            await kv.apply_revert(plan)
+
+    run_client(program)
+
+
+def test_released_lock_is_not_revived():
+    async def program(kv):
+        async with kv.lock("job"):
+            point = await kv.restore_point(prefix="")
+        assert (await kv.revert(everything=True, to=point, with_ttl=True)).writes == 0
+        assert not await kv.lock("job").locked()
+
+    run_client(program)
+
+
+def test_revert_below_level_8_warns_that_it_skips_ttls():
+    async def program(kv):
+        await kv.put("s/key", "", ttl=100)
+        point = await kv.restore_point(prefix="s/")
+        await kv.delete_range(prefix="s/")
+        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
+        assert (plan.writes, plan.skipped) == (0, 1)
+        assert "only from feature level 8" in plan.warnings[0]
+        with pytest.raises(InvalidRequest, match="cannot be combined with from_backup"):
+            await kv.revert(prefix="s/", from_backup=io.BytesIO(), with_ttl=True)
+
+    run_client(program, level=7)
