@@ -66,7 +66,7 @@ from kvorum._types import (
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_proto.levels import TXN_QUERY_LEVEL
+from kvorum_proto.levels import RANGE_DELETE_IDS_LEVEL, TXN_QUERY_LEVEL
 from kvorum_proto.wire.txns import is_read_only
 
 T = TypeVar("T")
@@ -292,13 +292,16 @@ class KeyValue:
             )
         deleted, revision = 0, 0
         items: list[Item] = []
+        # The id links the steps in the history, so that an undo selects exactly this delete.
+        has_id = not atomic and self._caller.dispatcher.directory.level >= RANGE_DELETE_IDS_LEVEL
+        identity = self._caller.environment.randomness.getrandbits(64) if has_id else 0
         while positions:
             calls = []
             for group, position in positions.items():
                 batch = CommandBatch()
                 message = batch.submissions.add().delete_range
                 message.key, message.range_end = position, range_end
-                message.previous, message.atomic = previous, atomic
+                message.previous, message.atomic, message.id = previous, atomic, identity
                 route = self._caller.dispatcher.route(group)
                 calls.append(self._caller.start_command(route, batch, DELETE_RANGE, timeout))
             responses = await self._caller.finish_all(calls, has_written=deleted > 0)

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from kvorum._errors import InvalidRequest
 from kvorum._kv.timeline import Timeline
 from kvorum._types import Item
-from kvorum._undo.history import Change, Span, is_part_of, writes
+from kvorum._undo.history import Change, Span, common_prefix, is_series, signature_of, writes
 from kvorum._undo.plan import Revert, differences
-from kvorum._undo.range_deletes import common_prefix
+from kvorum._undo.removed_ttls import RemovedTtls
 from kvorum._undo.revert import READ_KEYS_MAX
 from kvorum._undo.selection import Selection
 from kvorum._undo.snapshots import get_at
@@ -37,6 +37,8 @@ class ChangedKeys:
     timeline: Timeline
     keys: list[Written]
     first: HistoryEvent
+    is_series: bool
+    """Whether the writes were separate requests, so that a preview must list every key."""
 
     @classmethod
     async def read(cls, timeline: Timeline, spans: Iterable[Span], signature: str) -> "ChangedKeys":
@@ -44,7 +46,7 @@ class ChangedKeys:
         keys: dict[bytes, Written] = {}
         oldest = None
         async for group, write in writes(_changes_in(timeline, spans)):
-            if not is_part_of(signature, group, write):
+            if signature_of(group, write) != signature:
                 continue
             if oldest is None or write[0].time_us <= oldest.time_us:
                 oldest = write[0]
@@ -60,7 +62,7 @@ class ChangedKeys:
                 raise InvalidRequest(f"more than {UNDO_KEYS_MAX} keys changed; use kvorum revert")
         if oldest is None:
             raise InvalidRequest("the history has no such change; open it from the recent changes")
-        return cls(timeline, sorted(keys.values()), oldest)
+        return cls(timeline, sorted(keys.values()), oldest, is_series(signature))
 
     def folders(self, delimiter: bytes) -> Counter[bytes]:
         """Count the keys by folder, at the first level at which they differ."""
@@ -87,7 +89,11 @@ class ChangedKeys:
         after = self._items(lambda written: written.after)
         selection = Selection(None, None, everything=True, match=None, exclude=None, only=None)
         plan = Revert(caller, from_microseconds(max(0, self.first.time_us - 1)))
-        await plan._fill(differences(before, after, selection), table, diff=False)
+        starts: dict[int, int] = {}
+        for written in self.keys:
+            starts[written.group] = min(written.before, starts.get(written.group, written.before))
+        ttls = RemovedTtls(self.timeline, starts)
+        await plan._fill(differences(before, after, selection, ttls), table, diff=False)
         return plan
 
     async def _items(self, revision_of: Callable[[Written], int]) -> AsyncIterator[Item]:

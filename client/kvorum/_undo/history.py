@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from os.path import commonprefix
 from typing import NamedTuple
 
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._types import Event, Time
-from kvorum._undo.range_deletes import RANGE_SIGNATURE, RangeDelete, common_prefix, may_be_step
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.kv_pb2 import WatchEvent
 from kvorum_proto.times import from_microseconds, to_microseconds
@@ -21,8 +21,6 @@ BULK_GAP_US_MAX = 500_000
 """A longer pause ends a bulk change."""
 BULK_CHANGES_MAX = 100_000
 """A bulk change ends this many changes later, so that a steady load does not extend it forever."""
-RANGE_DELETES_MAX = 64
-"""The number of range deletes that a step is compared with."""
 
 Change = tuple[int, HistoryEvent]
 """A change with its group."""
@@ -38,7 +36,7 @@ class Span(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BulkChange:
-    """A transaction, or one author's puts or deletes in quick succession, of ten or more keys.
+    """A transaction, a range delete, or one author's quick writes, of ten or more keys.
 
     Returned by `AsyncClient.folded_history`; users do not construct it.
 
@@ -167,17 +165,26 @@ async def writes(changes: AsyncIterator[Change]) -> AsyncIterator[tuple[int, lis
         yield position[0], write
 
 
+def common_prefix(keys: list[bytes]) -> bytes:
+    return commonprefix(keys) or b""  # noqa: RUF071 - not paths
+
+
 def _kind_of(write: list[HistoryEvent]) -> str:
     kinds = {"put" if change.item.version else "delete" for change in write}
     return kinds.pop() if len(kinds) == 1 else "change"
 
 
-def _signature_of(group: int, write: list[HistoryEvent]) -> str:
+def signature_of(group: int, write: list[HistoryEvent]) -> str:
     """Return a string that is equal for the revisions that may form one bulk change."""
     first, kind = write[0], _kind_of(write)
     if first.author.transaction:
         return first.author.transaction.hex()
-    if kind == "change" or not first.time_us:
+    if first.author.range_delete:
+        return f"range.{first.author.user}.{first.author.range_delete:x}"
+    # Without an id, the steps of a range delete stay apart. A change that is listed as two can be
+    # undone in two steps, but the undo of two joined changes would restore unrelated keys.
+    is_range_step = kind == "delete" and len(write) > 1 and not first.author.expired
+    if kind == "change" or is_range_step or not first.time_us:
         return f"{group}.{first.item.mod_revision}"
     # Without auth, only the top-level directory distinguishes concurrent writers.
     directory = first.item.key[: first.item.key.find(b"/", 1, 64) + 1]
@@ -186,66 +193,9 @@ def _signature_of(group: int, write: list[HistoryEvent]) -> str:
     return f"{kind}.{first.author.user}.{first.author.expired:d}.{directory.hex()}"
 
 
-def is_part_of(signature: str, group: int, write: list[HistoryEvent]) -> bool:
-    """Return whether `write`, which is in the spans of a `Bulk`, belongs to that bulk change."""
-    if signature.startswith(RANGE_SIGNATURE):
-        return may_be_step(write)  # the spans contain nothing but the steps
-    if len(write) > 1 and may_be_step(write):
-        return False
-    return _signature_of(group, write) == signature
-
-
-class _SignedWrite(NamedTuple):
-    group: int
-    write: list[HistoryEvent]
-    signature: str
-
-
-async def _signed_writes(changes: AsyncIterator[Change]) -> AsyncIterator[_SignedWrite]:
-    """Yield each write with its signature. Each range delete has its own.
-
-    The writes are delayed, because a step with a single key is only recognized from the other
-    steps, which may be older.
-    """
-    ranges: deque[RangeDelete] = deque(maxlen=RANGE_DELETES_MAX)
-    delayed: deque[_SignedWrite] = deque()
-    delayed_changes = 0
-
-    def find_range(group: int, write: list[HistoryEvent]) -> RangeDelete | None:
-        for candidate in reversed(ranges):
-            is_near = abs(candidate.time_us - write[0].time_us) <= BULK_GAP_US_MAX
-            if is_near and candidate.accepts(group, write):
-                return candidate
-        return None
-
-    def pop() -> _SignedWrite:
-        group, write, signature = delayed.popleft()
-        if len(write) == 1 and may_be_step(write) and (found := find_range(group, write)):
-            found.add(group, write)
-            signature = found.signature
-        return _SignedWrite(group, write, signature)
-
-    async for group, write in writes(changes):
-        signature = _signature_of(group, write)
-        if len(write) > 1 and may_be_step(write):
-            found = find_range(group, write)
-            if found is None:
-                found = RangeDelete.ending_with(group, write)
-                ranges.append(found)
-            found.add(group, write)
-            signature = found.signature
-        delayed.append(_SignedWrite(group, write, signature))
-        delayed_changes += len(write)
-        while delayed:
-            newest = delayed[0].write
-            is_undecided = len(newest) == 1 and may_be_step(newest)
-            is_near = abs(newest[0].time_us - write[0].time_us) <= BULK_GAP_US_MAX
-            if is_undecided and is_near and delayed_changes <= BULK_CHANGES_MAX:
-                break
-            delayed_changes -= len(newest)
-            yield pop()
-    while delayed:
-        yield pop()
+def is_series(signature: str) -> bool:
+    """Return whether only the author, the time and the directory link the writes of `signature`."""
+    return signature.startswith(("put.", "delete."))
 
 
 @dataclass(slots=True)
@@ -259,19 +209,16 @@ class Bulk:
     position: int
     """The number of later changes."""
     keys: set[bytes] = field(default_factory=set)
-    spans: dict[int, list[Span]] = field(default_factory=dict)
-    """The revisions in each group: one span, or one for each step of a range delete."""
+    spans: dict[int, Span] = field(default_factory=dict)
+    """The revisions in each group. They may include the writes of other signatures."""
 
     def add(self, group: int, write: list[HistoryEvent]) -> None:
         keys, revision = [change.item.key for change in write], write[0].item.mod_revision
         self.keys.update(keys)
         self.prefix = common_prefix([self.prefix, *keys])
         self.first = write[-1]
-        spans = self.spans.setdefault(group, [])
-        if spans and not self.signature.startswith(RANGE_SIGNATURE):
-            spans[0] = Span(group, revision, spans[0].last)
-        else:
-            spans.append(Span(group, revision, revision))
+        last = self.spans[group].last if group in self.spans else revision
+        self.spans[group] = Span(group, revision, last)
         if self.kind != _kind_of(write):
             self.kind = "change"
 
@@ -298,8 +245,8 @@ async def folded(changes: AsyncIterator[Change]) -> AsyncIterator[Event | Bulk]:
             return [as_event(change)]
         return [bulk] if is_newest else []
 
-    async for group, write, signature in _signed_writes(changes):
-        first = write[0]
+    async for group, write in writes(changes):
+        first, signature = write[0], signature_of(group, write)
         while pending and pending[0][1].is_complete(first.time_us, position):
             for line in pop():
                 yield line

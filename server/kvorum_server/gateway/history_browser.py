@@ -4,7 +4,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator
 from copy import deepcopy
-from itertools import chain, count
+from itertools import count
 
 from kvorum import AsyncClient, Event, InvalidRequest
 from kvorum._kv.timeline import Timeline, key_or_prefix
@@ -17,6 +17,7 @@ from kvorum._undo.history import (
     as_event,
     folded,
 )
+from kvorum._undo.removed_ttls import records_ttls
 from kvorum_server.gateway.key_browser import PREVIEW_BYTES, READ_SECONDS, ROWS_MAX, encode, preview
 from kvorum_server.gateway.overview import Json
 
@@ -77,9 +78,7 @@ async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
         if len(rows) == ROWS_MAX:
             return {"events": rows, "more": True, "cut": False}
         if isinstance(one, Bulk):
-            spans = ",".join(
-                f"{group}.{first}.{last}" for group, first, last in chain(*one.spans.values())
-            )
+            spans = ",".join(f"{group}.{first}.{last}" for group, first, last in one.spans.values())
             bulk = {"count": len(one.keys), "spans": spans, "signature": one.signature}
             bulk |= {"kind": one.kind, "key_base64": encode(one.prefix)}
             rows.append({**_change(as_event(one.first)), **bulk})
@@ -107,7 +106,10 @@ def _parse_span(text: str, timeline: Timeline) -> Span:
 
 
 async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
-    """Return the time, the author, the folders, and the old and new values of the first keys."""
+    """Return the time, the author, the folders, and the old and new values of the first keys.
+
+    For a series of separate writes, also return every key, because some may be unrelated.
+    """
     sample = []
     for written in change.keys[:SAMPLE_KEYS]:
         items = [
@@ -122,6 +124,8 @@ async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
         "count": len(change.keys),
         "deleted": sum(not written.after for written in change.keys),
         "folders": [{"prefix_base64": encode(name), "count": keys} for name, keys in folders],
+        "keys_base64": [encode(one.key) for one in change.keys] if change.is_series else None,
+        "restores_ttls": records_ttls(change.timeline.caller),
     }
 
 

@@ -409,3 +409,11 @@ async def test_prefix_delete_is_one_row_and_is_undone_after_confirmation(tmp_pat
         await expect(page.locator(".success")).to_contain_text("Reverted 29 keys. Skipped 1 key")
         values = [item.value async for item in kv.scan(prefix="{app}/")]
         assert sorted(values) == [b"newer"] + [b"old"] * 29
+
+        keys = [f"{{series}}/{number:02}" for number in range(25)]
+        await kv.put_many(dict.fromkeys(keys, ""))
+        await asyncio.gather(*map(kv.delete, keys))
+        await page.goto("#/keys")
+        await page.get_by_role("button", name="Show recent changes").click()
+        await page.get_by_role("link", name="deleted 25 keys").click()
+        await expect(page.locator("#change .series")).to_have_text(" ".join(keys))

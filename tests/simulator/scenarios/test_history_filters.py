@@ -10,7 +10,6 @@ from kvorum import InvalidRequest, SeveralPartitions
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods
-from kvorum._undo.range_deletes import FULL_STEP_KEYS
 from kvorum_server.gateway.history_browser import (
     describe_change,
     read_change,
@@ -75,10 +74,10 @@ def test_bulk_changes_amid_other_writes_are_folded_and_undone_alone():
         assert [row["count"] for row in bulks] == [606, BULK_KEYS_MIN, 601]
         assert await undo(bad) == {"reverted": 5, "conflicts": 5, "leased": 0}
         for _ in range(2):
-            assert await undo(deleted) == {"reverted": 605, "conflicts": 0, "leased": 1}
+            assert await undo(deleted) == {"reverted": 606, "conflicts": 0, "leased": 0}
         await asyncio.sleep(1)
         before = [(item.key, item.value) async for item in kv.scan(prefix="")]
-        assert len(before) == 606
+        assert len(before) == 607
         await kv.put_many({f"app/{number}": "worse" for number in range(590, 620)})
         await undo((await read_folded(kv, b""))["events"][0])
         assert [(item.key, item.value) async for item in kv.scan(prefix="")] == before
@@ -133,7 +132,7 @@ def test_undo_of_range_delete_does_not_restore_concurrent_deletes(pattern, by_ra
 
 @pytest.mark.parametrize(
     ("partitions", "folders", "size"),
-    [(8, 1, 12), (8, 12, 1), (1, 2, FULL_STEP_KEYS), (4, 9, 700)],
+    [(8, 1, 12), (8, 12, 1), (1, 2, 1000), (4, 9, 700)],
 )
 def test_range_delete_with_small_or_many_steps_is_one_change(partitions, folders, size):
     async def program(kv):
@@ -142,6 +141,40 @@ def test_range_delete_with_small_or_many_steps_is_one_change(partitions, folders
         assert len((await largest_change(kv, "delete")).keys) == folders * size
 
     run_client(program, partitions=partitions)
+
+
+@pytest.mark.parametrize("level", [7, 8])
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_undo_of_range_delete_does_not_restore_another_delete_in_its_folder(level, partitions):
+    async def program(kv):
+        await kv.put_many({f"app/z{number}": "" for number in range(200)})
+        await kv.put_many({f"app/a{number}": "used" for number in range(20)})
+        await kv.delete_range(prefix="app/a")
+        await kv.delete_range(prefix="app/")
+        change = await largest_change(kv, "delete")
+        await undo_change(kv, change)
+        restored = [item.key async for item in kv.scan(prefix="app/")]
+        assert restored == [written.key for written in change.keys]
+        assert await kv.count(prefix="app/a") == 0
+        # Below level 8, each partition's step is a change of its own.
+        assert (len(restored) == 200) == (level == 8 or partitions == 1)
+
+    run_client(program, partitions=partitions, level=level)
+
+
+def test_preview_of_a_series_lists_every_key_that_its_undo_writes():
+    async def program(kv):
+        keys = sorted([b"app/config/%d" % number for number in range(30)] + [b"app/token"])
+        await kv.put_many(dict.fromkeys(keys, ""))
+        for key in keys:
+            await kv.delete(key)
+        change = await largest_change(kv, "delete")
+        listed = (await describe_change(change, b"/"))["keys_base64"]
+        await undo_change(kv, change)
+        assert list(map(b64decode, listed)) == keys
+        assert [item.key async for item in kv.scan(prefix="")] == keys
+
+    run_client(program)
 
 
 def test_undo_of_bulk_put_keeps_new_keys_with_a_ttl():

@@ -29,6 +29,15 @@ function folderTable({ folders, count }) {
   return table(["folder", ">changed"], rows, "folders");
 }
 
+/** Return the list of all keys of a series, whose writes only their author and their times link. */
+function seriesKeys({ keys_base64: keys }) {
+  if (!keys) return [];
+  return [
+    element("p", {}, "These were separate writes, so some may be unrelated. The undo writes only these keys:"),
+    element("pre", { class: "series", tabindex: "0" }, keys.map((key) => escape(atob(key))).join("\n")),
+  ];
+}
+
 export function openChange({ prefix = "", delimiter, spans, signature }) {
   const query = { prefix_base64: toBase64Url(unescape(prefix)), delimiter_base64: toBase64Url(unescape(delimiter ?? "")), spans, signature };
   const send = (method) => request("api/change", query, { method, signal: AbortSignal.timeout(TIMEOUT_MS) });
@@ -36,18 +45,20 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
   const actions = element("p", { class: "buttons" });
   const outcome = element("div", { role: "status" });
 
-  async function undo({ count, deleted, folders }) {
+  async function undo({ count, deleted, folders, restores_ttls: restoresTtls }) {
     const scope = folders.length > 1 ? " in several folders" : "";
     const effect = count === deleted ? "The deleted keys are restored." : "Changed and deleted keys get their earlier values. Created keys are deleted.";
+    const ttls = restoresTtls ? "Keys that had a TTL get their remaining time, unless they would have expired."
+      : "Keys that had a TTL are not restored, because the cluster is below feature level 8.";
     if (!await confirmed(`Undo the change of ${counted(count, "key")}${scope}?`, "Undo",
-      element("p", {}, `${effect} Keys that were written again, had a TTL or were created with one are skipped.`))) return;
+      element("p", {}, `${effect} ${ttls} Keys that were written again, had a lease, or were created with a TTL are skipped.`))) return;
     actions.hidden = true;
     update(outcome, element("p", {}, "Undoing …"));
     try {
       const { reverted, conflicts, leased } = await send("DELETE");
       update(outcome, success(`Reverted ${counted(reverted, "key")}. `,
         conflicts ? `Skipped ${counted(conflicts, "key")} with a later write. ` : "",
-        leased ? `Skipped ${counted(leased, "key")} with a TTL. ` : "",
+        leased ? `Skipped ${counted(leased, "key")} with a TTL or a lease. ` : "",
         link("keys", { prefix, delimiter }, "Show the keys")));
     } catch (error) {
       actions.hidden = false;
@@ -62,7 +73,8 @@ export function openChange({ prefix = "", delimiter, spans, signature }) {
       element("h2", {}, `${count === deleted ? "Deleted" : "Changed"} ${counted(count, "key")}`),
       element("dl", { class: "facts" }, ...definitions({ time: timeOf(first), author: author(first) })),
       actions, outcome, folderTable(change), table(["key", "before", "after"], sample.map((one) => row(one, delimiter)), "sample"),
-      ...(count > sample.length ? [element("p", {}, note(`And ${counted(count - sample.length, "more key")}.`))] : []));
+      ...(count > sample.length ? [element("p", {}, note(`And ${counted(count - sample.length, "more key")}.`))] : []),
+      ...seriesKeys(change));
   }
 
   byId("view").append(breadcrumbs(unescape(prefix), delimiter), section);
