@@ -44,6 +44,7 @@ MODULES = (
     *("kv/transactions/transaction", "kv/versions/cache", "kv/versions/compaction"),
     *("kv/versions/counts", "kv/versions/history", "kv/versions/large_values"),
     *("kv/versions/mvcc", "kv/versions/prefetched_rows", "kv/versions/scan"),
+    "kv/versions/past_range",
     *("kv/versions/recent_deletes", "kv/versions/timeline", "kv/watches/changes"),
     *("kv/sessions/lease_state", "kv/sessions/ttl_index"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),

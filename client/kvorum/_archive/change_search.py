@@ -126,9 +126,9 @@ class ChangeSearch:
     def _pop_after(self, time_us: int) -> Changes:
         """Remove and return the pending changes that are later than `time_us`."""
         popped: Changes = []
-        while heads := [(one[0].time_us, group) for group, one in self._pending.items() if one]:
-            latest_us, group = max(heads)
-            if latest_us <= time_us:
+        while heads := {g: one[0].time_us for g, one in sorted(self._pending.items()) if one}:
+            group = max(heads, key=lambda one: heads[one])
+            if heads[group] <= time_us:
                 break
             popped.append((group, self._pending[group].popleft()))
         return popped

@@ -5,10 +5,27 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest, SeveralPartitions
+from kvorum._archive.change_search import BATCH_SEGMENTS
+from kvorum._undo.archived_history import ArchivedSelection
 from tests.integration.recovery.test_archive import Site
 from tests.kit.cluster import run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import guarded_cluster
+
+
+async def archive_a_mistake(site):
+    """Archive 20 rounds of puts and a delete of all of them. Return the time after each round."""
+    follower, times = await site.follower(), []
+    await follower.step()
+    for number in range(20):
+        await site.kv.put_many({f"app/{number}": "good", "other": "x"})
+        await site.kv.put("app/hot", str(number))
+        times.append(datetime.now(UTC))
+        await follower.step()
+    await site.kv.delete_range(prefix="app/")
+    await follower.step()
+    assert len(site.files("segments")) > BATCH_SEGMENTS
+    return times
 
 
 async def test_archived_history_equals_the_history_before_compaction(tmp_path):
@@ -18,16 +35,7 @@ async def test_archived_history_equals_the_history_before_compaction(tmp_path):
         AsyncClient(cluster.endpoints, namespace="app") as app,
     ):
         site = Site(kv, tmp_path / "archive")
-        follower, times = await site.follower(), []
-        await follower.step()
-        for number in range(20):
-            await kv.put_many({f"app/{number}": "good", "other": "x"})
-            await kv.put("app/hot", str(number))
-            times.append(datetime.now(UTC))
-            await follower.step()
-        await kv.delete_range(prefix="app/")
-        await follower.step()
-
+        times = await archive_a_mistake(site)
         hot = await kv.history("app/hot")
         queries = [
             {"prefix": "app/", "limit": 0},
@@ -61,7 +69,11 @@ async def test_archived_history_equals_the_history_before_compaction(tmp_path):
             await kv.history("k", since=times[0] - timedelta(1), from_backup=site.root)
 
     # The cluster has stopped.
-    site.files("segments")[5].unlink()
+    site.files("segments")[2].unlink()
+    remaining = [b"", *(b"%d" % number for number in range(19, -1, -1) if number != 1)]
+    latest = ArchivedSelection(str(site.root), b"", b"app/hot", False, None, None, None)
+    with pytest.warns(UserWarning, match="000000000003.kvs is missing"):
+        assert [change.item.value async for _, change in latest.changes()] == remaining
     arguments = "history", "--prefix", "app/", "--fold", "--from-backup", str(site.root)
     done = run_program(KVORUM, *arguments, KVORUM_ENDPOINTS=cluster.endpoints)
     assert done.returncode == 0

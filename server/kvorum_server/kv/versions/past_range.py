@@ -90,9 +90,9 @@ class PastRange:
             yield None
 
     def _past_rows(self) -> PastRows:
-        view, query = self._view, self._query
-        if self._deletes is not None:
-            yield from self._history.recent_versions_at(view, query, self._deletes)
+        view, query, remembered = self._view, self._query, self._deletes
+        if remembered is not None:
+            yield from self._history.recent_versions_at(view, query, remembered)
             return
         search, credit = self._search(), 0
         for row in self._history.versions_at(view, query):

@@ -7,6 +7,7 @@ import pytest
 from kvorum_proto.command_pb2 import Compact, Delete, DeleteRange, Query, Range, Result, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.rows import REVISION
+from kvorum_server.kv.versions.past_range import ABSENT_SLICES_MAX
 from kvorum_server.kv.versions.recent_deletes import ITEM_BYTES, RecentDeletes
 from kvorum_server.kv.versions.undo_history import STEPS
 from tests.unit.server.kv.kv_harness import Harness
@@ -187,7 +188,7 @@ def test_page_ends_early_among_absent_keys_only_if_the_query_allows_it(reverse):
         else:
             query.key = pages[-1].next_key
     assert [one.key for page in pages for one in page.items] == [b"k0250-"]
-    assert len(pages) == 7  # 80 absent keys per page
+    assert len(pages) == 500 // (ABSENT_SLICES_MAX * 10) + 1
 
 
 def test_partly_forgotten_revision_is_not_served():
