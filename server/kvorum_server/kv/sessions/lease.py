@@ -420,17 +420,21 @@ class LeaseTable:
                 "grant another",
             )
 
-    def move(self, escaped: bytes, source: int, target: int) -> None:
-        """Move a key from the lease `source` to the lease `target`; 0 means no lease."""
+    def move(self, escaped: bytes, source: int, target: int) -> LeaseState | None:
+        """Move a key from the lease `source` to the lease `target`; 0 means no lease. Return the
+        state that `source` had.
+        """
+        left: LeaseState | None = None
         if source:
             self._put_key(self._key_prefix + LEASE_ID.pack(source) + escaped, None)
-            lease = self._get(source)
-            assert lease.keys > 0, "the source lease has no keys"
-            self._store_or_delete(source, lease._replace(keys=lease.keys - 1))
+            left = self._get(source)
+            assert left.keys > 0, "the source lease has no keys"
+            self._store_or_delete(source, left._replace(keys=left.keys - 1))
         if target:
             self._put_key(self._key_prefix + LEASE_ID.pack(target) + escaped, b"")
             lease = self._get(target)
             self._set(target, lease._replace(keys=lease.keys + 1))
+        return left
 
     def keys(self, identity: int, count_max: int, first: bytes = b"") -> list[bytes]:
         """Return up to `count_max` keys of a lease in key order, starting at `first`."""

@@ -9,11 +9,14 @@ The records are in the trailer of the event's row, so they are compacted with th
 
 from kvorum_proto.command_pb2 import EventLeases, EventTrailer
 from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.sessions.lease_state import LeaseState
 
 
-def event_leases(leases: LeaseTable, old_lease: int, new_lease: int) -> EventLeases | None:
-    """Return the record of a change that is about to move a key between two leases (0 for none).
-    Return None if there is nothing to record.
+def event_leases(
+    leases: LeaseTable, old_lease: int, old: LeaseState | None, new_lease: int
+) -> EventLeases | None:
+    """Return the record of a change that leaves a key with `new_lease` (0 for none), or None if
+    there is nothing to record. If the key has left `old_lease`, `old` is the state of that lease.
     """
     if not leases.records_expiry:
         return None
@@ -23,7 +26,6 @@ def event_leases(leases: LeaseTable, old_lease: int, new_lease: int) -> EventLea
         record = EventLeases()
         record.ttl_ms, record.deadline = new.ttl_ms, new.deadline
         record.private, record.owner = new.is_private, new.owner
-    old = leases.find(old_lease) if old_lease and old_lease != new_lease else None
     if old is not None and old.is_private and not old.is_ending:
         if record is None:
             record = EventLeases()

@@ -380,9 +380,10 @@ class Versions:
             if chunk == REFERENCE_CHUNK:
                 previous = -previous
             number += 1
-        record = event_leases(self._leases, old_lease, lease) if lease or old_lease else None
-        if lease != old_lease:
-            self._leases.move(escaped, old_lease, lease)
+        record: EventLeases | None = None
+        if lease or old_lease:
+            left = self._leases.move(escaped, old_lease, lease) if lease != old_lease else None
+            record = event_leases(self._leases, old_lease, left, lease)
         if len(value) + REFERENCE_BYTES >= LARGE_VERSION_BYTES and self._level >= FORMAT_3_LEVEL:
             self._write(value_row_key(self.space, revision, escaped), None, value)
             version = self._record(key, b"", previous, create_revision, number, lease, len(value))
@@ -405,8 +406,8 @@ class Versions:
         _, previous, _, lease, chunk, offset = VERSION.unpack_from(old)
         record: EventLeases | None = None
         if lease:
-            record = event_leases(self._leases, lease, 0)
-            self._leases.move(escaped, lease, 0)
+            left = self._leases.move(escaped, lease, 0)
+            record = event_leases(self._leases, lease, left, 0)
         revision = self.revision + 1
         assert previous <= revision, "the deleted version is from a future revision"
         old = self._supersede(escaped, old, previous, revision, chunk, offset)
