@@ -51,11 +51,13 @@ tests:
       # The test starts at Unix time 0. The next backup is two hours late.
       - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n1", group="1"}', values: "-90000x59 3600x60"}
       # Continuous backup pauses briefly, n2 misses its reports, and another cluster saves hourly.
-      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n1"}', values: "8x30 60+60x7 8x80"}
-      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n2"}', values: "8+60x120"}
-      - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1"}', values: "10x120"}
-      - {series: 'kvorum_archive_lag_seconds{job="kvorum-other", instance="n1"}', values: "0+60x60 0+60x59"}
-      - {series: 'kvorum_archive_interval_seconds{job="kvorum-other", instance="n1"}', values: "3600x120"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n1", archive="/a"}', values: "8x30 60+60x7 8x80"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n2", archive="/a"}', values: "8+60x120"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1", archive="/a"}', values: "10x120"}
+      - {series: 'kvorum_archive_damaged{job="kvorum", instance="n1", archive="/a"}', values: "0x120"}
+      - {series: 'kvorum_archive_gap_timestamp_seconds{job="kvorum", instance="n1", archive="/a"}', values: "0x120"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum-other", instance="n1", archive="/a"}', values: "0+60x60 0+60x59"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum-other", instance="n1", archive="/a"}', values: "3600x120"}
     promql_expr_test:
       - {expr: &ever 'count_over_time(ALERTS{alertstate="firing"}[1d])', eval_time: 2h, exp_samples: []}
 

@@ -375,16 +375,16 @@ tests:
   - name: continuous backup stops, and is later turned off
     interval: 1m
     input_series:
-      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n1"}', values: "5+60x214 stale"}
-      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n2"}', values: "5+60x59 stale"}
-      - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1"}', values: "10x214 stale"}
-      - {series: 'kvorum_archive_lag_seconds{job="kvorum-other", instance="n1"}', values: "5x240"}
-      - {series: 'kvorum_archive_interval_seconds{job="kvorum-other", instance="n1"}', values: "10x240"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n1", archive="/a"}', values: "5+60x214 stale"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum", instance="n2", archive="/a"}', values: "5+60x59 stale"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1", archive="/a"}', values: "10x214 stale"}
+      - {series: 'kvorum_archive_lag_seconds{job="kvorum-other", instance="n1", archive="/a"}', values: "5x240"}
+      - {series: 'kvorum_archive_interval_seconds{job="kvorum-other", instance="n1", archive="/a"}', values: "10x240"}
     promql_expr_test:
       - expr: *for_three_hours
         eval_time: 3h30m
         exp_samples:
-          - {labels: '{alertname="KvorumArchiveLags", severity="warning", job="kvorum"}', value: 1}
+          - {labels: '{alertname="KvorumArchiveLags", severity="warning", job="kvorum", archive="/a"}', value: 1}
       - {expr: *now, eval_time: 3h36m, exp_samples: []}
 
   - name: one of three archives stops, and another is damaged and has a gap
@@ -396,7 +396,7 @@ tests:
       - {series: 'kvorum_archive_interval_seconds{job="kvorum", instance="n1", archive="/b"}', values: "10x1500"}
       - {series: 'kvorum_archive_damaged{job="kvorum", instance="n1", archive="/b"}', values: "0x1500"}
       - {series: 'kvorum_archive_gap_timestamp_seconds{job="kvorum", instance="n1", archive="/b"}', values: "0x1500"}
-      - {series: 'kvorum_archive_damaged{job="kvorum", instance="n1", archive="/c"}', values: "1x60 0x1440"}
+      - {series: 'kvorum_archive_damaged{job="kvorum", instance="n1", archive="/c"}', values: "1x300 0x1200"}
       - {series: 'kvorum_archive_gap_timestamp_seconds{job="kvorum", instance="n1", archive="/c"}', values: "60x1500"}
     promql_expr_test:
       - expr: count by (alertname, archive) (ALERTS{alertstate="firing"})
@@ -405,4 +405,9 @@ tests:
           - {labels: '{alertname="KvorumArchiveLags", archive="/a"}', value: 1}
           - {labels: '{alertname="KvorumArchiveDamaged", archive="/c"}', value: 1}
           - {labels: '{alertname="KvorumArchiveGap", archive="/c"}', value: 1}
+      - expr: *for_three_hours
+        eval_time: 3h40m
+        exp_samples:
+          - {labels: '{alertname="KvorumArchiveDamaged", severity="warning", job="kvorum", archive="/c"}', value: 1}
+          - {labels: '{alertname="KvorumArchiveGap", severity="warning", job="kvorum", archive="/c"}', value: 1}
       - {expr: *now, eval_time: 24h10m, exp_samples: []}

@@ -45,7 +45,7 @@ MACHINE_DEPENDENT_ALERTS = (
     "KvorumLeaderKeepsChanging",
 )
 """Alerts that other load on the test machine's disk or CPUs can trigger."""
-CLUSTER_SPECIFIC_LABELS = ("job", "instance", "group", "peer", "version")
+CLUSTER_SPECIFIC_LABELS = ("job", "instance", "group", "peer", "version", "archive")
 """Labels whose values differ between clusters."""
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
 
@@ -358,9 +358,10 @@ async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path:
         await prometheus.wait_for("KvorumNoBackup")
         async with cluster.certified("root") as kv:
             await kv.backup(io.BytesIO())
-            await record_archive(kv._caller, RecordArchive(time_us=1, interval_seconds=10))
+            report = RecordArchive(location="/a", time_us=1, interval_seconds=10)
+            await record_archive(kv._caller, report)
             await prometheus.wait_for("KvorumArchiveLags")
-            report = RecordArchive(time_us=time.time_ns() // 1000, interval_seconds=3600)
+            report.time_us, report.interval_seconds = time.time_ns() // 1000, 3600
             await record_archive(kv._caller, report)
         await assert_all_is_measured(prometheus)
         await prometheus.wait_for()
