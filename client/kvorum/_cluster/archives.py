@@ -9,6 +9,7 @@ from kvorum._core.routing import CATALOG_GROUP
 from kvorum._io.caller import Caller
 from kvorum._types import ArchiveStatus, ClusterStatus, Problem
 from kvorum_proto.command_pb2 import CommandBatch, RecordArchive, Submission
+from kvorum_proto.levels import ARCHIVE_REPORTS_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining
 from kvorum_proto.times import from_microseconds
 
@@ -21,6 +22,9 @@ GAP_WARNING_SECONDS = 86_400
 async def record_archive(caller: Caller, report: RecordArchive) -> None:
     """Store `report` in the catalog."""
     await caller.table("record_archive", None)
+    if caller.dispatcher.directory.level < ARCHIVE_REPORTS_LEVEL:
+        # A node of release 0.5 rejects a command with the other fields.
+        report = RecordArchive(time_us=report.time_us, interval_seconds=report.interval_seconds)
     batch = CommandBatch(submissions=[Submission(record_archive=report)])
     route = caller.dispatcher.route(CATALOG_GROUP)
     done = replace(DONE, request="record_archive")

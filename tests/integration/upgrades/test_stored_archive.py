@@ -1,10 +1,14 @@
-"""Continuous backups of every archive format stay restorable."""
+"""Continuous backups of every archive format stay restorable, and survive an upgrade."""
 
 import json
 
 import pytest
 
 from kvorum._archive.segment_file import FORMAT
+from kvorum_proto.levels import FEATURE_LEVEL
+from tests.integration.recovery.test_archive import Site, now_us
+from tests.integration.recovery.test_archive_unattended import following
+from tests.integration.support.released import RELEASES, installed, raise_level
 from tests.integration.upgrades.test_released_data import unpack_file
 from tests.integration.upgrades.write_released_data import MONTH_SECONDS, contents
 from tests.kit.cluster import Cluster, run_program
@@ -37,3 +41,38 @@ async def test_stored_archive_is_restored(tmp_path, number, base):
             assert [user.name for user in (await kv.accounts()).users] == ["ann"]
     finally:
         cluster.end()
+
+
+async def test_archive_of_release_0_5_is_continued_after_an_upgrade(tmp_path):
+    released = installed(next(one for one in RELEASES if one.version == "0.5.0"))
+    cluster = Cluster(tmp_path, 1, options=("--partitions", "2"))
+    cluster.nodes[0].modules = released
+    moments = {}
+
+    async def archive_a_put(value, modules):
+        async with following(cluster, site, modules):
+            await site.kv.put("k", value, ttl=MONTH_SECONDS)
+            moments[value] = now_us()
+        # Release 0.5 saves at its start, but not at SIGTERM.
+        async with following(cluster, site, modules):
+            pass
+
+    try:
+        cluster.start()
+        async with cluster.client() as kv:
+            site = Site(kv, tmp_path / "archive")
+            await archive_a_put(b"old follower", released)
+            await archive_a_put(b"old node", None)
+            cluster.end()
+            cluster.nodes[0].modules = None
+            cluster.start()
+            await raise_level(cluster, FEATURE_LEVEL)
+            await archive_a_put(b"upgraded", None)
+    finally:
+        cluster.end()
+    report = site.report()
+    assert (report.problems, report.bases, len(report.periods)) == ([], 1, 1)
+    for value, moment in moments.items():
+        _, items, leases = site.state(moment)
+        item = items[b"k"]
+        assert (item.value, leases[item.lease].ttl_ms) == (value, MONTH_SECONDS * 1000)
