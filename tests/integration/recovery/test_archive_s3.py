@@ -1,19 +1,24 @@
 """An S3 store that rejects requests. ARCHIVE_THROTTLE_SECONDS=60 prolongs the throttling."""
 
+import json
 import os
+import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
 from kvorum._archive.s3_store import S3Store
 from kvorum._archive.store import StoreFailed
 from kvorum._archive.upkeep import check_store
+from kvorum_cli.main import run
+from tests.integration.upgrades.test_released_data import unpack_file
 from tests.kit.cluster import free_ports
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 THROTTLE_SECONDS = float(os.environ.get("ARCHIVE_THROTTLE_SECONDS", "2"))
 EMPTY_LIST = b"<ListBucketResult></ListBucketResult>"
@@ -51,6 +56,35 @@ class Bucket(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
 
+class StoredBucket(Bucket):
+    """Serves the directory `server.root`. Each of `server.triggers` starts throttling once."""
+
+    def do_HEAD(self):
+        self.do_GET()
+
+    def do_GET(self):
+        request = f"{self.command} {self.path}"
+        if trigger := next((one for one in self.server.triggers if re.match(one, request)), None):
+            self.server.triggers.remove(trigger)
+            self.server.throttled_until = time.monotonic() + THROTTLE_SECONDS
+        url = urlsplit(self.path)
+        if url.query:
+            self._respond(200, self._list(parse_qs(url.query).get("prefix", [""])[0]))
+        else:
+            path = self.server.root / url.path.removeprefix("/bucket/")
+            self._respond(206 if self.headers["Range"] else 200, path.read_bytes())
+
+    def _list(self, prefix):
+        entries = [
+            f"<CommonPrefixes><Prefix>{prefix}{path.name}/</Prefix></CommonPrefixes>"
+            if path.is_dir()
+            else f"<Contents><Key>{prefix}{path.name}</Key><Size>{path.stat().st_size}</Size>"
+            "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+            for path in (self.server.root / prefix).iterdir()
+        ]
+        return f"<ListBucketResult>{''.join(entries)}</ListBucketResult>".encode()
+
+
 @pytest.fixture
 def server(monkeypatch):
     for name in [name for name in os.environ if name.startswith("AWS_")]:
@@ -72,6 +106,24 @@ def test_reads_survive_throttling(server):
         reads = [pool.submit(read, "name") for read in (store.names, store.objects, store.exists)]
         assert file.read() == EMPTY_LIST
         assert [read.result() for read in reads] == [[], [], True]
+
+
+def test_restore_survives_throttling_in_each_phase(server, tmp_path, capsys):
+    def restore(archive, data):
+        arguments = [
+            *("backup", "restore", archive, "--to", moment, "--data", str(tmp_path / data)),
+            *("--name", "n1", "--initial-cluster", "n1=127.0.0.1:7400", "--token", "t"),
+            *("--revision-min", "1000", "--output", "json"),
+        ]
+        assert run(arguments) == 0, capsys.readouterr().err
+        return json.loads(capsys.readouterr().out)["cluster_id"]
+
+    moment = max(unpack_file("archive-1", tmp_path))
+    server.RequestHandlerClass, server.root = StoredBucket, tmp_path / "archive"
+    server.triggers = [r"GET .*\?", "GET .*/segments/", "HEAD .*/bases/", "GET .*/bases/"]
+    # The new cluster's ID is derived from the checksum of the restored state.
+    assert restore("s3://bucket", "from s3") == restore(str(server.root), "from disk")
+    assert server.triggers == []
 
 
 def test_closed_port_fails_quickly(server):
