@@ -29,7 +29,7 @@ class ArchiveBase(_message.Message):
     def __init__(self, file: _Optional[_Union[ArchiveObject, _Mapping]] = ..., first_segment: _Optional[int] = ..., time_us: _Optional[int] = ..., revisions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SegmentGroup(_message.Message):
-    __slots__ = ("after", "through", "floor", "start", "cut", "log_time", "change_digest", "ttl_renewed_at")
+    __slots__ = ("after", "through", "floor", "start", "cut", "log_time", "change_digest", "ttl_renewed_at", "log_origin_us", "idle_since")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     THROUGH_FIELD_NUMBER: _ClassVar[int]
     FLOOR_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,8 @@ class SegmentGroup(_message.Message):
     LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     CHANGE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     TTL_RENEWED_AT_FIELD_NUMBER: _ClassVar[int]
+    LOG_ORIGIN_US_FIELD_NUMBER: _ClassVar[int]
+    IDLE_SINCE_FIELD_NUMBER: _ClassVar[int]
     after: int
     through: int
     floor: int
@@ -46,10 +48,12 @@ class SegmentGroup(_message.Message):
     log_time: int
     change_digest: bytes
     ttl_renewed_at: int
-    def __init__(self, after: _Optional[int] = ..., through: _Optional[int] = ..., floor: _Optional[int] = ..., start: _Optional[int] = ..., cut: _Optional[int] = ..., log_time: _Optional[int] = ..., change_digest: _Optional[bytes] = ..., ttl_renewed_at: _Optional[int] = ...) -> None: ...
+    log_origin_us: int
+    idle_since: int
+    def __init__(self, after: _Optional[int] = ..., through: _Optional[int] = ..., floor: _Optional[int] = ..., start: _Optional[int] = ..., cut: _Optional[int] = ..., log_time: _Optional[int] = ..., change_digest: _Optional[bytes] = ..., ttl_renewed_at: _Optional[int] = ..., log_origin_us: _Optional[int] = ..., idle_since: _Optional[int] = ...) -> None: ...
 
 class SegmentHeader(_message.Message):
-    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max")
+    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max", "elapsed_us")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
@@ -67,6 +71,7 @@ class SegmentHeader(_message.Message):
     KEEP_US_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_RUN_END_US_FIELD_NUMBER: _ClassVar[int]
     EARLIER_REVISION_MAX_FIELD_NUMBER: _ClassVar[int]
+    ELAPSED_US_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     number: int
     previous: bytes
@@ -84,4 +89,5 @@ class SegmentHeader(_message.Message):
     keep_us: int
     previous_run_end_us: int
     earlier_revision_max: int
-    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ...) -> None: ...
+    elapsed_us: int
+    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ..., elapsed_us: _Optional[int] = ...) -> None: ...

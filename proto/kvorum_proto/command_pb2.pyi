@@ -1501,16 +1501,18 @@ class RangeResult(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., items: _Optional[_Iterable[_Union[Item, _Mapping]]] = ..., count: _Optional[int] = ..., next_key: _Optional[bytes] = ..., total: _Optional[int] = ..., etcd_items: _Optional[_Union[EtcdItems, _Mapping]] = ...) -> None: ...
 
 class HistoryEvent(_message.Message):
-    __slots__ = ("item", "time_us", "author", "leases")
+    __slots__ = ("item", "time_us", "author", "leases", "log_time")
     ITEM_FIELD_NUMBER: _ClassVar[int]
     TIME_US_FIELD_NUMBER: _ClassVar[int]
     AUTHOR_FIELD_NUMBER: _ClassVar[int]
     LEASES_FIELD_NUMBER: _ClassVar[int]
+    LOG_TIME_FIELD_NUMBER: _ClassVar[int]
     item: Item
     time_us: int
     author: Author
     leases: EventLeases
-    def __init__(self, item: _Optional[_Union[Item, _Mapping]] = ..., time_us: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., leases: _Optional[_Union[EventLeases, _Mapping]] = ...) -> None: ...
+    log_time: int
+    def __init__(self, item: _Optional[_Union[Item, _Mapping]] = ..., time_us: _Optional[int] = ..., author: _Optional[_Union[Author, _Mapping]] = ..., leases: _Optional[_Union[EventLeases, _Mapping]] = ..., log_time: _Optional[int] = ...) -> None: ...
 
 class HistoryResult(_message.Message):
     __slots__ = ("changes", "cursor", "compacted_revision", "log_time", "ttl_ms_min")

@@ -23,6 +23,7 @@ import click
 
 from kvorum._archive.lookup import is_archive
 from kvorum._archive.state import archived_state
+from kvorum._undo.sources import revision_hint
 from kvorum_cli.commands.archive import follow, show_archive, unfollow
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
@@ -453,9 +454,7 @@ def _from_archive(
         )
     check_empty(data)
     if isinstance(point, int):
-        raise click.UsageError(
-            f"with an archive, --to must be a time; write a Unix time as @{point}"
-        )
+        raise click.UsageError(f"with an archive, --to must be a time{revision_hint(point)}")
 
     def warn(text: str) -> None:
         write_note(f"warning: {text}")

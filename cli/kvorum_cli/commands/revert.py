@@ -17,7 +17,7 @@ import click
 
 from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
 from kvorum._archive.lookup import is_archive
-from kvorum._kv.timeline import unix_time_hint
+from kvorum._undo.sources import revision_hint
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
@@ -137,7 +137,7 @@ def _backup_source(
         if not isinstance(to, datetime) or before is not None:
             problem = "with an archive, give --to with a time before the mistake"
             if isinstance(to, int):
-                problem += f", not a revision{unix_time_hint(to)}"
+                problem += revision_hint(to)
             raise click.UsageError(problem)
         yield source
     elif points + (source is not None) != 1:

@@ -85,7 +85,11 @@ class ChangeFeed:
         ends = await self._positions(await_prepared=True)
         groups = [
             SegmentGroup(
-                start=start.revision, log_time=at.log_time, cut=cut.revision, through=end.revision
+                start=start.revision,
+                cut=cut.revision,
+                through=end.revision,
+                log_time=at.log_time,
+                log_origin_us=at.now_us - at.log_time * 1000,
             )
             for start, at, cut, end in zip(starts, clocks, cuts, ends, strict=True)
         ]
@@ -112,7 +116,7 @@ class ChangeFeed:
         """Return whether the cluster's history includes the last changes of `groups`.
 
         Revisions do not prove this, because a cluster reuses them after it has returned to a disk
-        snapshot. A compacted change cannot be compared, and counts as included.
+        snapshot. A compacted change counts as included; see `can_compare`.
         """
         for group, one in enumerate(groups, 1):
             try:
@@ -122,6 +126,12 @@ class ChangeFeed:
             if digest and one.change_digest and digest != one.change_digest:
                 return False
         return True
+
+    async def can_compare(self, group: int, end: SegmentGroup) -> bool:
+        """Return whether both the archive and the cluster have the last change of `end`."""
+        return end.through <= 1 or bool(
+            end.change_digest and await self._digest(group, end.through)
+        )
 
     async def _digest(self, group: int, revision: int) -> bytes:
         if revision <= 1:  # the revision of a new partition

@@ -50,6 +50,8 @@ class Changes:
         self._db = sqlite3.connect("")
         self._db.executescript(SCHEMA)
         self.leases = Leases(self._db)
+        self.log_times: dict[int, int] = {}
+        """For each partition, the log time of the last change between `floor` and `time_us`."""
 
     def close(self) -> None:
         """Delete the temporary files."""
@@ -94,6 +96,8 @@ class Changes:
             prepared_us = (author.started_us or change.time_us) if author.transaction else None
             row = self._count, change.item.key, unit, prepared_us, is_in_cut
             self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?)", row)
+        elif change.log_time:  # nodes of release 0.5 send none
+            self.log_times[group] = change.log_time
 
     def finish(self) -> None:
         """Select the changes. Call this after the last `add`."""

@@ -1,10 +1,17 @@
-"""Detect a wrong clock, which makes the times within a segment meaningless."""
+"""Detect a wrong clock, which makes the times within a segment meaningless.
+
+There are three references: the follower's wall clock, its monotonic clock, and each partition's log
+time. The *origin* of a log time is the leader's clock minus the log time. The log time pauses while
+a partition has no leader, so its origin may increase. It decreases only if a clock is set back.
+"""
+
+from collections.abc import Sequence
 
 from kvorum._archive.change_feed import Cut
-from kvorum_proto.archive_pb2 import SegmentHeader
-from kvorum_proto.command_pb2 import ChangePage
+from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
+from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 
-TOLERANCE_US = 2_000_000
+TOLERANCE_US = 250_000
 """Smaller errors of the leaders' clocks are ignored."""
 
 OFFSET_TOLERANCE_US = 60_000_000
@@ -17,11 +24,36 @@ DRIFT_MAX = 0.001
 """NTP changes the rate of each of two clocks by up to 500 ppm."""
 
 
-def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
-    """Return whether a clock was set between the segment `last` and `cut`.
+def _tolerance_us(last: SegmentHeader, cut: Cut) -> float:
+    # A partition may have moved to another of the current leaders, whose clocks differ.
+    return TOLERANCE_US + cut.skew_us + elapsed_us(last, cut, None) * DRIFT_MAX
+
+
+def elapsed_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
+    """Return a lower bound of the time between the segment `last` and `cut`.
 
     `earlier` is this process's first cut since `last`, or the cut of `last` itself.
     """
+    pairs = zip(last.groups, cut.groups, strict=False)
+    durations = [(now.log_time - before.log_time) * 1000 for before, now in pairs]
+    if earlier is not None:
+        durations.append(cut.monotonic_us - earlier.monotonic_us)
+    return max([0, *durations])
+
+
+def was_clock_set_back(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
+    """Return whether a leader's clock was set back between the segment `last` and `cut`."""
+    tolerance_us = _tolerance_us(last, cut)
+    if cut.time_us < last.time_us - tolerance_us or _step_us(cut, earlier) < 0:
+        return True
+    return any(
+        before.HasField("log_origin_us") and now.log_origin_us < before.log_origin_us - tolerance_us
+        for before, now in zip(last.groups, cut.groups, strict=True)
+    )
+
+
+def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
+    """Return whether there is another sign than `was_clock_set_back` that a clock was set."""
     if abs(cut.clock_offset_us - last.clock_offset_us) > OFFSET_TOLERANCE_US:
         return True
     if earlier is None:
@@ -29,30 +61,70 @@ def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
         # now passed its old value, it may have been corrected.
         return last.time_us < last.previous_run_end_us <= cut.time_us
     # The offset does not change if the follower and the leaders share the clock that was set.
-    elapsed_us = cut.monotonic_us - earlier.monotonic_us
-    tolerance_us = TOLERANCE_US + max(cut.delay_us, earlier.delay_us) + elapsed_us * DRIFT_MAX
-    return abs(cut.time_us - earlier.time_us - elapsed_us) > tolerance_us
+    return _step_us(cut, earlier) != 0
+
+
+def _step_us(cut: Cut, earlier: Cut | None) -> int:
+    """Return by how much the monotonic clock proves that the leaders' clocks were set, or 0."""
+    if earlier is None:
+        return 0
+    duration_us = cut.monotonic_us - earlier.monotonic_us
+    uncertainty_us = max(one.delay_us + one.skew_us for one in (cut, earlier))
+    step_us = cut.time_us - earlier.time_us - duration_us
+    return step_us if abs(step_us) > TOLERANCE_US + uncertainty_us + duration_us * DRIFT_MAX else 0
+
+
+def interrupted_groups(last: SegmentHeader, ends: Sequence[SegmentGroup], cut: Cut) -> set[int]:
+    """Return the partitions whose log time fits a return to a disk snapshot since `last`.
+
+    A snapshot that lacks a partition's last archived change is older than that change. It therefore
+    sets the log time back by at least the time for which the partition has been idle.
+    """
+    groups = set()
+    for group, (before, end, now) in enumerate(zip(last.groups, ends, cut.groups, strict=True), 1):
+        if before.HasField("log_origin_us"):
+            origin_us = before.log_origin_us
+            idle_us = (before.log_time - (before.idle_since or before.log_time)) * 1000
+        else:  # written by 0.5; `ends` lacks a digest if the base has the last change
+            origin_us = last.time_us - before.log_time * 1000
+            idle_us = 0 if end.change_digest else last.time_us - last.base.time_us
+        if abs(now.log_origin_us - origin_us) > max(TOLERANCE_US, idle_us):
+            groups.add(group)
+    return groups
 
 
 class ChangeTimes:
-    """Checks the times of one partition's changes in the segment `header`.
+    """Checks the times of one partition's changes in the segment `header`, which follows `last`.
 
     This reveals a clock that was wrong only between two cuts.
     """
 
-    def __init__(self, header: SegmentHeader, group: int, skew_us: int) -> None:
-        self._latest_us = header.since_us
+    def __init__(self, last: SegmentHeader, header: SegmentHeader, group: int, cut: Cut) -> None:
+        self._end = header.groups[group - 1]
         self._end_us = header.time_us
-        self._end_revision = header.groups[group - 1].start
-        self._tolerance_us = CHANGE_TOLERANCE_US + skew_us
+        self._latest_us = header.since_us
+        self._tolerance_us = CHANGE_TOLERANCE_US + cut.skew_us
+        self._origin_tolerance_us = _tolerance_us(last, cut)
+        self._start = last.groups[group - 1] if last.groups else SegmentGroup()
+        self._origin_us = self._start.log_origin_us
 
     def accept(self, page: ChangePage) -> bool:
         """Return whether the times of the next changes are in order and within the segment."""
-        for change in page.changes:
-            if change.time_us < self._latest_us - self._tolerance_us:
-                return False
-            is_before_end = change.item.mod_revision <= self._end_revision
-            if is_before_end and change.time_us > self._end_us + self._tolerance_us:
-                return False
-            self._latest_us = max(self._latest_us, change.time_us)
-        return True
+        return all(self._accept_time(one) and self._accept_origin(one) for one in page.changes)
+
+    def _accept_time(self, change: HistoryEvent) -> bool:
+        if change.time_us < self._latest_us - self._tolerance_us:
+            return False
+        self._latest_us = max(self._latest_us, change.time_us)
+        is_before_end = change.item.mod_revision <= self._end.start
+        return not is_before_end or change.time_us <= self._end_us + self._tolerance_us
+
+    def _accept_origin(self, change: HistoryEvent) -> bool:
+        # A change near a cut may be on its other side. Nodes of release 0.5 send the log time 0.
+        if not self._start.log_time < change.log_time <= self._end.log_time:
+            return True
+        origin_us = change.time_us - change.log_time * 1000
+        if origin_us < self._origin_us - self._origin_tolerance_us:
+            return False
+        self._origin_us = max(self._origin_us, origin_us)
+        return origin_us <= self._end.log_origin_us + self._origin_tolerance_us

@@ -4,14 +4,14 @@ import asyncio
 import math
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import BinaryIO, NoReturn
 
 from kvorum._archive.change_feed import ChangeFeed, Cut
-from kvorum._archive.clocks import ChangeTimes
+from kvorum._archive.clocks import ChangeTimes, interrupted_groups
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import time_text
 from kvorum._archive.merge import scratch_errors
@@ -140,7 +140,7 @@ class Follower:
         while True:
             self._tail = await in_daemon_thread(lambda: self._tail.refreshed(self._archive))
             cut = await self._feed.cut()
-            await self._check_history()
+            await self._check_history(cut)
             if self._tail.problem:  # there is no time for a base
                 raise ArchiveError(self._tail.problem)
             if await self._save_segment(cut, even_if_idle=True):
@@ -206,8 +206,8 @@ class Follower:
         if known_damage := self._damage_by_base.get(last.base.file.name):
             self._tail = self._tail.damaged(known_damage)
 
-    async def _check_history(self) -> None:
-        """Drop the new base, or give the tail a problem, if the cluster has lost its changes."""
+    async def _check_history(self, cut: Cut) -> None:
+        """Drop the new base, or give the tail a problem, if the cluster may lack its changes."""
         if self._new and not await self._feed.continues(self._new.ends):
             self._new = None
         tail = self._tail
@@ -218,16 +218,25 @@ class Follower:
         except Damaged as damage:
             self._tail = tail.damaged(str(damage))
             return
+        if loss := await self._find_loss(tail.last.header, ends, cut):
+            gap = f"the archive has a gap after {time_text(tail.last.header.time_us)}"
+            self._tail = replace(tail, problem=f"{loss}, so {gap}")
+
+    async def _find_loss(self, last: SegmentHeader, ends: Sequence[SegmentGroup], cut: Cut) -> str:
+        """Return why the cluster's history may not continue the segment `last`, or ""."""
         if not await self._feed.continues(ends):
-            problem = (
-                "the cluster has lost archived changes, as after a return to a disk snapshot, so "
-                f"the archive has a gap after {time_text(tail.last.header.time_us)}"
-            )
-            self._tail = replace(tail, problem=problem)
+            return "the cluster has lost archived changes, as after a return to a disk snapshot"
+        for group in interrupted_groups(last, ends, cut):
+            if not await self._feed.can_compare(group, ends[group - 1]):
+                return (
+                    f"partition {group} was interrupted and has compacted its last archived "
+                    "change, which could hide a return to a disk snapshot"
+                )
+        return ""
 
     async def _append(self) -> None:
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
-        await self._check_history()
+        await self._check_history(cut)
         tail = self._tail
         if tail.is_damaged:
             self._reporter.add_damage(tail.problem)
@@ -303,7 +312,7 @@ class Follower:
         """Write a segment and return its checksum, or None if a change contradicts its times."""
         writer = SegmentWriter(file, header)
         for group, one in enumerate(header.groups, 1):
-            times = ChangeTimes(header, group, cut.skew_us)
+            times = ChangeTimes(self._tail.last.header, header, group, cut)
             async for page in self._feed.pages(group, one.after, one.through):
                 if header.since_us < header.time_us and not times.accept(page):
                     return None

@@ -4,12 +4,14 @@ import importlib.util
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import NoReturn
 
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.objects import Archive
 from kvorum._archive.store import Damaged, DirectoryStore, Store
+from kvorum._archive.tail import IDLE_US
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.times import from_microseconds
 from kvorum_proto.user_files import expand_home
@@ -130,50 +132,74 @@ class Index:
 
         Raise `NotCovered`, `Damaged`, or `InvalidArchive` if a run must be chosen.
         """
-        reached = self._first_of_each_run(time_us)
-        if run is not None:
-            reached = [one for one in reached if one.run_start == run]
+        runs = [one for one in self._runs() if run in (None, one[0].run_start)]
+        firsts = (self._first_reaching(time_us, numbers) for _, numbers in runs)
+        reached = [one for one in firsts if one is not None]
         covering = [one for one in reached if one.since_us <= time_us]
         if not covering and run is not None:
             raise NotCovered(f"{self.archive.location}/run-{run} lacks {time_text(time_us)}")
         if not covering:
             self._reject(time_us, reached[0] if reached else None)
-        # The time may also have occurred in a part of an earlier run that the archive lacks.
-        earlier = [one for one in reached if one.number < covering[0].number]
-        if len(covering) > 1 or any(map(self._follows_loss, earlier)):
+        found = covering[0]
+        # The time may also have occurred in a gap of another run, or in the gap that ends that run.
+        may_recur = any(
+            self._gap_may_contain(time_us, one, is_later=one.number > found.number)
+            for one in reached
+            if one is not found
+        ) or any(
+            last.time_us < time_us <= following.previous_run_end_us
+            for (last, _), (following, _) in pairwise(runs)
+        )
+        if len(covering) > 1 or may_recur:
             choices = " or ".join(f"{self.archive.location}/run-{o.run_start}" for o in covering)
             raise InvalidArchive(
                 f"{time_text(time_us)} is ambiguous, because a clock was set back; give {choices} "
                 "as the archive (every run except run-1 was saved after a clock was set back)"
             )
-        return covering[0]
+        return found
 
-    def _first_of_each_run(self, time_us: int) -> list[SegmentHeader]:
-        """Return each run's first segment that reaches `time_us`, in the order of writing."""
-        oldest, numbers, reached = self.newest.oldest_segment, self.numbers, []
-
-        def is_reached(header: SegmentHeader) -> bool:
-            return header.time_us >= time_us and header.base.first_segment >= oldest
-
+    def _runs(self) -> list[tuple[SegmentHeader, list[int]]]:
+        """Return each run's last undamaged segment and its numbers, in the order of writing."""
+        numbers, runs = self.numbers, []
         while last := self.archive.first_readable(reversed(numbers)):
             start = bisect_left(numbers, last.header.run_start)
-            if first := self.first(is_reached, numbers[start:]):
-                reached.append(first)
+            runs.append((last.header, numbers[start:]))
             numbers = numbers[:start]
-        return reached[::-1]
+        return runs[::-1]
 
-    def _follows_loss(self, header: SegmentHeader) -> bool:
-        """Return whether the changes before `header` were never saved, are damaged or expired."""
-        if not header.previous:
+    def _first_reaching(self, time_us: int, numbers: list[int]) -> SegmentHeader | None:
+        oldest = self.newest.oldest_segment
+        return self.first(
+            lambda header: header.time_us >= time_us and header.base.first_segment >= oldest,
+            numbers,
+        )
+
+    def _gap_may_contain(self, time_us: int, following: SegmentHeader, *, is_later: bool) -> bool:
+        """Return whether `time_us` may have occurred in the gap before the segment `following`.
+
+        `is_later` is whether that segment was saved after one that has the time. If a clock was set
+        forward in the gap, only the times near its two ends have occurred.
+        """
+        if time_us >= following.since_us - following.elapsed_us:
             return True
-        before = self.archive.first_readable([header.number - 1])
-        return before is None or before.header.base.first_segment < self.newest.oldest_segment
+        if is_later and following.number == following.run_start:
+            return False
+        if not is_later and not following.previous:  # the changes were never saved
+            return True
+        before = self.archive.first_readable([following.number - 1])
+        if before is None or before.header.base.first_segment < self.newest.oldest_segment:
+            return True
+        return 0 < time_us - before.header.time_us <= following.elapsed_us
 
     def _reject(self, time_us: int, following: SegmentHeader | None) -> NoReturn:
         oldest = self.newest.oldest_segment
         text = f"{self.archive.location} cannot restore {time_text(time_us)}"
         if following is None:
-            raise NotCovered(f"{text}: it ends at {time_text(self.latest().time_us)}")
+            end_us = self.latest().time_us
+            text += f": it ends at {time_text(end_us)}"
+            if time_us - end_us <= IDLE_US:
+                text += ", which is the time to give if nothing has changed since"
+            raise NotCovered(text)
         since = time_text(following.since_us)
         if following.number > oldest:
             before = self.archive.segment(following.number - 1).header

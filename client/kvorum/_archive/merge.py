@@ -70,7 +70,9 @@ class Merge:
             closing(Changes(bounds, self.time_us, self.scratch)) as changes,
             tempfile.TemporaryFile(dir=self.scratch) as spool,
         ):
-            catalogs, previous = self._collect(base, changes)
+            catalogs = self._collect(base, changes)
+            # A change is preferred, because a disk snapshot may have set the log time back.
+            log_times = self._previous_log_times() | changes.log_times
             # A partition's leases precede its items, but only the items of all partitions show
             # which leases it needs.
             groups = []
@@ -79,7 +81,7 @@ class Merge:
                     writer.begin(self._header(reader.header, catalogs))
                     for saved, records in _groups(reader, changes, base, self.show):
                         blocks = _spool(saved.group, records, changes.leases, spool)
-                        groups.append((self._position(saved, previous), blocks))
+                        groups.append((self._position(saved, log_times), blocks))
             except Damaged as damage:
                 raise _DamagedBase(str(damage)) from None
             for warning in changes.leases.finish(self.target.groups):
@@ -87,26 +89,29 @@ class Merge:
             self._write_groups(writer, groups, changes.leases, spool)
         writer.finish()
 
-    def _collect(
-        self, base: ArchiveBase, changes: Changes
-    ) -> tuple[list[SegmentHeader], SegmentHeader | None]:
-        """Fill `changes`. Return the last two headers with a catalog, and the last but one.
+    def _collect(self, base: ArchiveBase, changes: Changes) -> list[SegmentHeader]:
+        """Fill `changes`, and return the last two headers with a catalog.
 
         The first changes may be in the base already. Applying them again has no effect.
         """
         catalogs: list[SegmentHeader] = []
-        previous, done = None, 0
+        done = 0
         for segment in self.archive.chain(base.first_segment, self.target.number):
             for group, page in self.archive.pages(segment):
                 changes.add(group, page)
             if segment.header.HasField("catalog"):
                 catalogs = [*catalogs[-1:], segment.header]
-            if segment.header.number < self.target.number:
-                previous = segment.header
             done += segment.size_bytes
             self.show("changes", done, max(done, self.target.bytes_since_base))
         changes.finish()
-        return catalogs, previous
+        return catalogs
+
+    def _previous_log_times(self) -> dict[int, int]:
+        """Return the log times of the segment that `target` continues, if that is readable."""
+        numbers = [self.target.number - 1] if self.target.previous else []
+        segment = self.archive.first_readable(numbers)
+        groups = segment.header.groups if segment else []
+        return {group: one.log_time for group, one in enumerate(groups, 1)}
 
     def _header(self, header: BackupHeader, catalogs: Sequence[SegmentHeader]) -> BackupHeader:
         header.created_ms = self.time_us // 1000
@@ -120,10 +125,12 @@ class Merge:
                     header.users.CopyFrom(one.catalog.users)
         return header
 
-    def _position(self, saved: BackupGroup, previous: SegmentHeader | None) -> BackupGroup:
+    def _position(self, saved: BackupGroup, log_times: dict[int, int]) -> BackupGroup:
+        """Move `saved` to `time_us`. The partitions had reached `log_times` before then."""
         end = self.target.groups[saved.group - 1]
-        # Delayed jobs depend on the log time, which stops while the cluster is down.
-        earliest = previous.groups[saved.group - 1].log_time if previous else saved.log_time
+        # TTLs and delayed jobs depend on the log time, which stops while the cluster is down. The
+        # base is not a lower bound, because it may have been saved after `time_us`.
+        earliest = log_times.get(saved.group, 0)
         saved.log_time = max(earliest, end.log_time - (self.target.time_us - self.time_us) // 1000)
         saved.index += max(0, end.through - saved.revision)
         saved.revision = end.through

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import BinaryIO
 
 from kvorum._archive.change_feed import Cut, digest_of
-from kvorum._archive.clocks import TOLERANCE_US, was_clock_set
+from kvorum._archive.clocks import elapsed_us, was_clock_set, was_clock_set_back
 from kvorum._archive.objects import Archive, Segment, revision_max, segment_name
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
@@ -96,7 +96,7 @@ class Tail:
     def next_header(
         self, cut: Cut, new: NewBase | None, oldest: int, earlier: Cut | None = None
     ) -> SegmentHeader:
-        """Return the header of the segment up to `cut`. See `was_clock_set` for `earlier`."""
+        """Return the header of the segment up to `cut`. See `elapsed_us` for `earlier`."""
         last = self.last.header
         header = SegmentHeader(number=self.number, groups=cut.groups)
         self._set_times(header, cut, earlier)
@@ -113,10 +113,11 @@ class Tail:
     def _set_times(self, header: SegmentHeader, cut: Cut, earlier: Cut | None) -> None:
         last = self.last.header
         header.clock_offset_us = cut.clock_offset_us
-        if not last.number or cut.time_us < last.time_us - TOLERANCE_US:
-            # A lookup bisects the times of a run, so a clock that was set back starts a new run.
+        header.elapsed_us = elapsed_us(last, cut, earlier)
+        if not last.number or was_clock_set_back(last, cut, earlier):
+            # A lookup bisects the times of a run, so no time may occur twice in it.
             header.run_start = self.number
-            header.previous_run_end_us = last.time_us
+            header.previous_run_end_us = last.time_us + header.elapsed_us
             header.since_us = header.time_us = cut.time_us
             return
         header.run_start = last.run_start
@@ -140,6 +141,8 @@ class Tail:
             header.previous = self.last.checksum
             for group, before in zip(header.groups, last.groups, strict=True):
                 group.after, group.floor = before.through, before.start
+                if group.through == before.through:
+                    group.idle_since = before.idle_since or group.log_time
 
     def _set_base(self, header: SegmentHeader, new: NewBase | None) -> None:
         last = self.last.header

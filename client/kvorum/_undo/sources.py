@@ -12,11 +12,18 @@ from typing import BinaryIO, TypeAlias
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
+from kvorum._kv.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import Selection
 from kvorum_proto.threads import in_daemon_thread
 
 ReadProgress: TypeAlias = Callable[[str, int, int | None], object]
+
+
+def revision_hint(revision: int) -> str:
+    """Return the end of an error message about a `revision` in place of a time of an archive."""
+    remedy = "; 'kvorum history --from-backup' lists the times of the changes"
+    return f", not a revision{unix_time_hint(revision) or remedy}"
 
 
 async def read_source(

@@ -6,7 +6,7 @@ from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ErrorCode, EventL
 from kvorum_proto.wire.backup_file import encode_lease
 from kvorum_server.kv.commands.operations import check_revision
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.rows import EVENT_KEY, events, mod_revision
+from kvorum_server.kv.rows import EVENT_KEY, EVENT_ROW, HAS_TRAILER, events, mod_revision
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.event_search import CURSOR
@@ -40,6 +40,7 @@ def fill_changes(
     start = table_prefix(space, Table.EVENT) + first
     for row_key, row in engine.scan(start, table_end(space, Table.EVENT)):
         trailer = trailer_of(row)
+        log_time = EVENT_ROW.unpack_from(row)[0] % HAS_TRAILER
         records = leases_by_position(trailer)
         for index, (_, key, version) in enumerate(events(row)):
             revision = mod_revision(version)
@@ -54,7 +55,9 @@ def fill_changes(
             author = trailer.authors[authors - 1] if authors else None
             identity = lease_of(version)
             record = records.get(index) if identity else None
-            change = changes.add(time_us=trailer.time_us, author=author, leases=record)
+            change = changes.add(
+                time_us=trailer.time_us, log_time=log_time, author=author, leases=record
+            )
             fill_item(change.item, key, version)
             if identity:
                 _describe_lease(page, identity, record, leases)

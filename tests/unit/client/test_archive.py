@@ -108,6 +108,13 @@ def test_slow_response_is_not_a_wrong_clock(delay_seconds, is_set):
     assert was_clock_set(SegmentHeader(), cut, Cut(0, 0, [], b"")) == is_set
 
 
+@pytest.mark.parametrize(("seconds", "may_be_idle"), [(299, True), (301, False)])
+def test_time_after_the_end_names_the_end_for_an_idle_cluster(tmp_path, seconds, may_be_idle):
+    with pytest.raises(NotCovered, match="ends at 1970-01-01T00:00:01") as error:
+        Index(archive_of(tmp_path, [(1, 1)])).at((1 + seconds) * SECOND)
+    assert ("if nothing has changed since" in str(error.value)) == may_be_idle
+
+
 def test_time_in_two_runs_requires_a_choice(tmp_path):
     folder = archive_of(tmp_path, [(t, t) for t in (1000, 2000, 1400, 1600)]).location
     with pytest.raises(InvalidArchive, match=f"{folder}/run-1 or {folder}/run-3"):
@@ -183,7 +190,8 @@ def test_malformed_s3_variable_is_named(name, value, monkeypatch):
         ("follow . --keep 30", "has no unit"),
         ("follow . --keep 6m", "minutes or months"),
         ("inspect .", "without an archive"),
-        ("restore . --data new --to 17", "must be a time"),
+        ("restore . --data new --to 17", "not a revision; 'kvorum history --from-backup'"),
+        ("restore . --data new --to 1800000000", "for a Unix time, write @1800000000"),
         ("restore . --data new --revision-bump 5", "--revision-min"),
     ],
 )

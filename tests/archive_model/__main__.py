@@ -1,0 +1,41 @@
+"""Run consecutive seeds of the archive model, and count the outcomes and the violations."""
+
+import argparse
+import logging
+import sys
+import time
+import traceback
+from collections import Counter
+
+from tests.archive_model.scenario import check_seed
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.archive_model", description=__doc__)
+    parser.add_argument("--seed", type=int, default=0, help="the first seed")
+    parser.add_argument("--minutes", type=float, default=0, help="by default, run one seed")
+    options = parser.parse_args()
+    logging.getLogger("kvorum").setLevel(logging.ERROR)
+    deadline = time.monotonic() + 60 * options.minutes
+    seed = options.seed
+    counts = Counter()
+    failures = {}
+    while seed == options.seed or time.monotonic() < deadline:
+        try:
+            counts += check_seed(seed)
+        except Exception as error:  # noqa: BLE001 - reported, and the next seed runs
+            # The timeline of a failure is long, and a seed can be repeated exactly.
+            if not failures:
+                traceback.print_exc()
+            failures[seed] = f"{type(error).__name__}: {error}"
+        seed += 1
+    for name, count in sorted(counts.items()):
+        print(f"{count:8,} {name}")
+    for failed, violation in failures.items():
+        print(f"seed {failed}: {violation}")
+    print(f"{seed - options.seed} seeds, {len(failures)} failed")
+    return bool(failures)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

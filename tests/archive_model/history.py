@@ -1,0 +1,170 @@
+"""The model: every state that the cluster has had, by true time.
+
+The states are read from the node's current rows after each turn. They do not depend on the event
+history, the leader's clock or the archive.
+"""
+
+from bisect import bisect_right
+from collections import defaultdict
+from dataclasses import dataclass
+from hashlib import blake2b
+
+from kvorum_proto.wire.backup_file import ItemsBlock
+from kvorum_server.kv.sessions.lease import TIMESTAMP_INTERVAL_MS
+from tests.archive_model.workload import ACCOUNTS, BALANCE
+from tests.simulator.world.scheduler import MILLISECOND
+
+COMMIT_US = 30 * MILLISECOND
+"""A write is dated when it is proposed or prepared, at most this long before it is applied."""
+RESTART_US = TIMESTAMP_INTERVAL_MS * MILLISECOND
+"""After a restart, leases continue from the last log entry, which is at most this old."""
+VALUE_BYTES_MAX = 100
+TRANSFERS = "transfers"
+
+
+def fingerprint(item):
+    """Return the fields of `item` that a restore must preserve."""
+    value = item.value
+    if len(value) > VALUE_BYTES_MAX:
+        value = blake2b(value, digest_size=8).digest()
+    return value, item.create_revision, item.mod_revision, item.version, item.lease
+
+
+def merged(partitions):
+    return {key: item for items in partitions.values() for key, item in items.items()}
+
+
+def split_into_parts(partitions):
+    """Split the items by partition into the parts that change independently.
+
+    The accounts are one part, although a transfer reaches their partitions at different times.
+    """
+    parts = {TRANSFERS: {}}
+    for group, items in partitions.items():
+        parts[group] = {}
+        for key, item in items.items():
+            parts[TRANSFERS if key.decode("latin-1") in ACCOUNTS else group][key] = item
+    return parts
+
+
+@dataclass(frozen=True)
+class State:
+    """The fingerprints of one part's keys from `since_us`."""
+
+    since_us: int
+    items: dict
+
+
+class History:
+    """Records the states of `site`."""
+
+    def __init__(self, site):
+        self._site = site
+        self._revisions = dict.fromkeys(site.groups, 0)
+        self._partitions = {group: {} for group in site.groups}
+        self._states = {part: [State(0, {})] for part in (TRANSFERS, *site.groups)}
+        self._transfer_us = None
+        """When the first partition applied the transfer that is in progress."""
+        self._clock_errors = [(0, 0)]
+        """Each true time at which the leader's clock was set, and its error from then."""
+        self._outages = []
+        self._snapshots = []
+        self._renewals = defaultdict(list)
+        """The true times at which each lease got its first key or was renewed."""
+        site.after_turn = self._read_partitions
+
+    def _read_partitions(self):
+        manager = self._site.node.manager
+        for group, known in self._revisions.items():
+            replica = manager.replicas.get(group)
+            if replica is None or replica.is_replaying or replica.machine.unfinished:
+                continue
+            if (revision := replica.machine.status().revision) != known:
+                self._revisions[group] = revision
+                self._partitions[group] = _read(manager.view(group))
+                self._record()
+                for *_, lease in self._partitions[group].values():
+                    if lease not in self._renewals:
+                        self.add_renewal(lease)
+
+    def _record(self):
+        for part, items in split_into_parts(self._partitions).items():
+            states, since_us = self._states[part], self._site.now_us
+            if items == states[-1].items:
+                continue
+            if part == TRANSFERS:
+                since_us = self._transfer_us = self._transfer_us or since_us
+                if sum(int(item[0]) for item in items.values()) != BALANCE * len(ACCOUNTS):
+                    continue
+                self._transfer_us = None
+            states.append(State(since_us, items))
+
+    def set_clock(self, error_us):
+        self._clock_errors.append((self._site.now_us, error_us))
+
+    def add_outage(self, start_us):
+        """Note that the node was unavailable from `start_us` until now."""
+        self._outages.append((start_us, self._site.now_us))
+
+    def add_snapshot(self, start_us):
+        """Note that the node has returned to its disk snapshot of `start_us`."""
+        self._snapshots.append((start_us, self._site.now_us))
+
+    def add_renewal(self, lease):
+        self._renewals[lease].append(self._site.now_us)
+
+    def lease_ages(self, lease, time_us):
+        """Return the least and the greatest time for which `lease` has run at `time_us`.
+
+        The time of an outage, and the time that a disk snapshot has undone, may not count.
+        """
+        renewals = [at for at in self._renewals[lease] if at <= time_us + COMMIT_US]
+        lasting = [at for at in renewals if not any(a <= at <= b for a, b in self._snapshots)]
+        pauses = [b - a + RESTART_US for a, b in self._outages + self._snapshots if b > renewals[0]]
+        certain = [at for at in lasting if at <= time_us] or renewals[:1]
+        return time_us - renewals[-1] - sum(pauses) - COMMIT_US, time_us - certain[-1] + COMMIT_US
+
+    def with_snapshots(self, instants):
+        """Add the time of each disk snapshot that has undone one of `instants`."""
+        return instants + [a for a, b in self._snapshots for at in instants if a <= at <= b]
+
+    def current(self):
+        return merged(self._partitions)
+
+    def states_at(self, part, time_us):
+        """Return the states of `part` that are correct at the true time `time_us`."""
+        end_us = time_us + COMMIT_US
+        for start_us, restart_us in self._outages:
+            if time_us - COMMIT_US <= start_us <= end_us or start_us <= time_us <= restart_us:
+                end_us = restart_us + COMMIT_US
+        states = self._states[part]
+        first = bisect_right(states, time_us, key=lambda one: one.since_us) - 1
+        return [one.items for one in states[first:] if one.since_us <= end_us]
+
+    def change_times(self):
+        return sorted(one.since_us for states in self._states.values() for one in states[1:])
+
+    def clock_error_at(self, time_us):
+        position = bisect_right(self._clock_errors, time_us, key=lambda one: one[0]) - 1
+        return self._clock_errors[position][1]
+
+    def instants_showing(self, shown_us):
+        """Return the true times at which the leader's clock showed or skipped `shown_us`."""
+        instants = []
+        before_us = 0
+        for set_us, error_us in self._clock_errors:
+            if self.clock_error_at(max(0, shown_us - error_us)) == error_us:
+                instants.append(shown_us - error_us)
+            if set_us + before_us <= shown_us <= set_us + error_us:
+                instants.append(set_us)
+            before_us = error_us
+        return instants
+
+
+def _read(view):
+    try:
+        records = list(view.items())
+    finally:
+        view.close()
+    block = ItemsBlock("a partition", 0, len(records), b"".join(records))
+    return {item.key: fingerprint(item) for item in block.items()}

@@ -1,0 +1,108 @@
+"""Start a cluster from a restored state, and check what happens to it afterwards."""
+
+import asyncio
+import math
+import random
+import shutil
+from contextlib import closing
+
+from kvorum import LeaseNotFound
+from kvorum_server.config import Config
+from kvorum_server.initial_cluster import InitialCluster
+from kvorum_server.offline.restore import Restore, restore
+from kvorum_server.storage.engine import space_prefix
+from kvorum_server.storage.rocksdb import RocksEngine
+from tests.archive_model.history import fingerprint
+from tests.archive_model.site import Site
+from tests.archive_model.workload import RECIPE_TTL, TTLS, stated_lease
+from tests.simulator.world.disk import SimulatedDisk
+from tests.simulator.world.engine import SimulatedEngine
+
+EXPIRY_SECONDS = 2
+"""The time for an election, and for the leader to notice an expiry."""
+RENEWAL_SECONDS = 2
+
+
+def check_restored_cluster(seed, state, directory, partitions, contents, recipes):
+    """Restore the archived `state`, with its checked `contents`, into `directory`."""
+    site = Site(seed, partitions)
+    site.mount(_restore(state, directory))
+
+    async def check(kv):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(_check_keys(kv, *contents, random.Random(seed)))
+            tasks.create_task(_check_recipes(kv, recipes))
+
+    try:
+        site.run(check)
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+def _restore(state, directory):
+    """Run ``kvorum-server restore``, and return its result as a simulated disk."""
+    directory.mkdir()
+    file, data = directory / "backup", directory / "data"
+    state.file.seek(0)
+    file.write_bytes(state.file.read())
+    cluster = InitialCluster.parse("n1=n1:7400")
+    first = state.last_revision + 1
+    wanted = Restore(
+        file=file, data=data, name="n1", cluster=cluster, token="t", replicas=1, revision_min=first
+    )
+    restore(wanted, lambda *_: None)
+    disk, engine = SimulatedDisk(random.Random(0)), SimulatedEngine(random.Random(0))
+    for path in (data / "log").glob("*.wal"):
+        copy = disk.create(path.name, path.stat().st_size)
+        copy.write(0, path.read_bytes())
+        copy.sync()
+        copy.close()
+    disk.sync_directory()
+    with closing(RocksEngine(data / "state", Config(), read_only=True)) as stored:
+        engine.write(dict(stored.scan(space_prefix(1), b"\xff")))
+    engine.flush()
+    shutil.rmtree(directory)
+    return disk, engine
+
+
+async def _check_keys(kv, items, leases, chance):
+    """Check that each key stays for its remaining time or while it is renewed, and no longer."""
+    items = {key: one for key, one in items.items() if not key.startswith(b"\0")}
+    stated = {key: stated_lease(key, one[0]) for key, one in items.items()}
+    granted = {items[key][-1]: one[1] for key, one in stated.items() if one and one[0] == "granted"}
+    renewed = [lease for lease in granted if chance.random() < 0.7]
+    await kv.count()  # the TTLs start with the election
+    loop = asyncio.get_running_loop()
+    started = loop.time()
+    while (age := loop.time() - started) < TTLS[-2] + 2 * EXPIRY_SECONDS:
+        found = {item.key: fingerprint(item) async for item in kv.scan(prefix="")}
+        for key, item in items.items():
+            ttl = math.inf
+            if (lease := leases.get(item[-1])) and lease.lease not in renewed:
+                ttl = (lease.remaining_ms or lease.ttl_ms) / 1000
+            if age < ttl - EXPIRY_SECONDS:
+                assert found.get(key) == item, f"the restored cluster lost {key} after {age:.0f} s"
+            elif age > ttl + EXPIRY_SECONDS:
+                assert key not in found, f"{key} outlives its TTL in the restored cluster"
+        extra = [key for key in found if key not in items and not key.startswith(b"\0")]
+        assert not extra, f"the restored cluster has the extra keys {extra}"
+        for lease in renewed:
+            try:
+                assert await kv.keep_alive(lease) == granted[lease], "a lease has another TTL"
+            except LeaseNotFound:
+                raise AssertionError("a restored lease cannot be renewed") from None
+        await asyncio.sleep(RENEWAL_SECONDS)
+
+
+async def _check_recipes(kv, recipes):
+    for mode, number in recipes.counters.items():
+        assert await kv.counter(mode, mode=mode).get() == number, f"the {mode} counter differs"
+    # The lock and the job of a client of the old cluster become free.
+    await asyncio.sleep(RECIPE_TTL + EXPIRY_SECONDS)
+    async with kv.lock("lock", timeout=1) as lock:
+        assert lock.token > recipes.token, "a fencing token is reused"
+    queue, jobs = kv.queue("jobs"), []
+    for _ in range(await queue.size()):
+        async with queue.take(timeout=1) as job:
+            jobs.append(job.value)
+    assert tuple(jobs) == recipes.jobs, "the queue differs"

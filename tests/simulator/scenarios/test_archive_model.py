@@ -1,0 +1,10 @@
+"""Fixed seeds of the archive model."""
+
+import pytest
+
+from tests.archive_model.scenario import check_seed
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_restores_and_reverts_match_the_model(seed):
+    check_seed(seed)
