@@ -1,11 +1,12 @@
 """Implements etcd's ``KV`` service: range reads, puts, deletes, txns and compaction."""
 
 import contextlib
+import hashlib
 
 from kvorum import Compacted, KvorumError, LimitExceeded, RangeTooLarge, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
-from kvorum_proto.levels import SWEEP_LEVEL
+from kvorum_proto.levels import RANGE_DELETE_IDS_LEVEL, SWEEP_LEVEL
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context, EtcdMethod, batch_of, unary
@@ -64,10 +65,12 @@ class KvService:
                 return deleted
         key, end = context.keyspace.stored_range(request.key, request.range_end)
         response, size_bytes = etcd.DeleteRangeResponse(), 0
+        identity = _delete_id(context, key, end)
         while key:
             batch = wire.CommandBatch()
             delete = batch.submissions.add().delete_range
             delete.key, delete.range_end, delete.previous = key, end, request.prev_kv
+            delete.id = identity
             try:
                 result = (await context.command(batch)).delete_range
             except KvorumError as error:
@@ -213,3 +216,14 @@ async def _authorize_past_reads(context: Context, operations: list[etcd.RequestO
             await context.query(
                 wire.Query(range=wire.Range(key=key, range_end=end, limit=1, keys_only=True))
             )
+
+
+def _delete_id(context: Context, key: bytes, end: bytes) -> int:
+    """Return the id that links the steps of a range delete in the history, or 0 for none.
+
+    Only concurrent deletes of the same range can share an id, and those form one change.
+    """
+    if not end or context.keyspace.level < RANGE_DELETE_IDS_LEVEL:
+        return 0
+    name = repr((key, end, context.header().revision)).encode()
+    return int.from_bytes(hashlib.blake2b(name, digest_size=8).digest())
