@@ -236,7 +236,7 @@ class Writer:
         self._leases: dict[str, int] = {}
         """Maps each lease named in the input file to the id of the lease that was granted for it.
         """
-        self.hint = UndoHint(spool.prefix, is_wider=True)
+        self.hint = UndoHint(spool.prefix, is_wider=True, writes_ttls="long ttl" in spool.extremes)
         self.has_started = False
         self.written = 0
         self.expired = 0

@@ -190,7 +190,7 @@ async def _unmatched(
     ]
 
 
-def _diff(current: bytes | None, wanted: bytes | None) -> Iterator[str]:
+def _diff(current: bytes | None, wanted: bytes | None, restores_ttls: bool) -> Iterator[str]:
     """Yield a unified diff without its header. Binary and very long values show their size."""
     sides = [[] if one is None else one.split(b"\n") for one in (current, wanted)]
     if max(map(len, sides)) > DIFF_LINES_MAX or b"\0" in (current or b"") + (wanted or b""):
@@ -198,7 +198,7 @@ def _diff(current: bytes | None, wanted: bytes | None) -> Iterator[str]:
             if value is not None:
                 yield f"{sign}({len(value)} bytes)"
     elif current == wanted:
-        yield "(the lease is removed)"
+        yield "(only the TTL or lease changes)" if restores_ttls else "(the lease is removed)"
     else:
         old, new = ([escape(line) for line in side] for side in sides)
         yield from islice(difflib.unified_diff(old, new, lineterm=""), 3, None)
@@ -213,7 +213,7 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
         author = f"\t{escape(authors[step.key].encode())}" if step.key in authors else ""
         write(f"{step.action}\t{escape(step.key)}{author}")
         if diff and step.action != "skip":
-            for line in _diff(plan.replaced(step), step.value):
+            for line in _diff(plan.replaced(step), step.value, bool(plan.expiring)):
                 write(f"  {line}")
     if limit and plan.writes + plan.skipped > limit:
         write(f"and {plan.writes + plan.skipped - limit} more; --dry-run lists all")

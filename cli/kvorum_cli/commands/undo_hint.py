@@ -24,6 +24,8 @@ class UndoHint:
     """Whether the revert also selects keys that the change did not."""
     is_inexact: bool = False
     """Whether the change may also have deleted values that were written after `point`."""
+    writes_ttls: bool = False
+    """Whether the change may create keys with a TTL, which a revert does not delete."""
     point: int | datetime | None = None
     restores_ttls: bool = False
 
@@ -67,6 +69,7 @@ class UndoHint:
                 words += [f"--{field.replace('_', '-')}", value]
         caution = " (check its preview for other keys)" if self.is_wider else ""
         omitted = [] if self.restores_ttls else ["keys with a TTL"]
+        omitted += ["new keys with a TTL"] if self.restores_ttls and self.writes_ttls else []
         omitted += ["values written during the delete"] if self.is_inexact else []
         caution += f", except for {' and '.join(omitted)}" if omitted else ""
         write_note(f"to undo{caution}: kvorum revert {' '.join(map(as_typed, words))}")

@@ -9,7 +9,7 @@ from datetime import datetime
 from kvorum._core.results import HISTORY, TIME
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest, SeveralPartitions
 from kvorum._io.caller import Caller
-from kvorum._operations import as_key, as_whole, range_of
+from kvorum._operations import INT64_MAX, as_key, as_whole, range_of
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum_proto.command_pb2 import HistoryEvent, Query, TimeResult
 from kvorum_proto.levels import TIMELINE_LEVEL
@@ -122,6 +122,13 @@ class Timeline:
         # The slowest leader must date later writes after the result.
         await asyncio.sleep((max(clocks) - min(clocks) + 1) / 1e6)
         return from_microseconds(max(clocks))
+
+    async def compacted_revision(self, group: int) -> int:
+        """Return the last revision of `group` whose changes are no longer listed, or 0."""
+        query, route = Query(), self.caller.dispatcher.route(group)
+        query.history.key, query.history.range_end = self.key, self.range_end
+        query.history.after_revision = INT64_MAX
+        return (await self.caller.query(route, query, HISTORY, self.timeout)).compacted_revision
 
     async def _check_own_clock(self, point: RelativeTime) -> None:
         sent_us = time.time_ns() // 1000

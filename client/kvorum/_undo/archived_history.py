@@ -3,9 +3,10 @@
 The archive's modules are imported on first use, because most programs never need them.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from kvorum._core.routing import share_a_tag
 from kvorum._errors import InvalidRequest, SeveralPartitions
@@ -16,6 +17,10 @@ from kvorum._undo.history import Change, author_label
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.threads import in_daemon_thread
 from kvorum_proto.times import to_microseconds
+from kvorum_proto.wire.tokens import partition_of
+
+if TYPE_CHECKING:
+    from kvorum._archive.lookup import Index
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +49,8 @@ class ArchivedSelection:
         name = self.namespace + self.key
         if len(index.newest.groups) > 1:
             self._reject_revisions(name)
+        for warning in await in_daemon_thread(lambda: list(self._uncovered(index, name))):
+            warn_application(warning)
 
         def matches(key: bytes) -> bool:
             return key.startswith(name) if self.is_prefix else key == name
@@ -59,6 +66,30 @@ class ArchivedSelection:
                     yield group, change
                     if (count := count + 1) == limit:
                         return
+
+    def _uncovered(self, index: "Index", name: bytes) -> Iterator[str]:
+        """Yield warnings for bounds outside the archive. The search reports an early time."""
+        from kvorum._archive.lookup import time_text
+
+        location, newest = index.archive.location, index.newest
+        position = partition_of(name, len(newest.groups))
+        if isinstance(self.since, int) and self.since:
+            oldest = index.archive.first_readable(index.numbers)
+            after = oldest.header.groups[position].after if oldest else 0
+            # Revision 1 is the empty state.
+            if max(2, self.since) <= after:
+                yield f"{location} starts at revision {after + 1}"
+        if any(
+            bound > newest.groups[position].through
+            if isinstance(bound, int)
+            else to_microseconds(bound) > newest.time_us
+            for bound in (self.since, self.until)
+            if bound
+        ):
+            yield (
+                f"{location} ends at {time_text(newest.time_us)}; for later changes, omit "
+                "--from-backup (Python: from_backup)"
+            )
 
     def _reject_revisions(self, name: bytes) -> None:
         if not self.is_prefix or share_a_tag(*range_of(None, None, name)):

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from kvorum._core.results import event_of
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
+from kvorum._io.user_warning import warn_application
 from kvorum._kv.timeline import UNIX_TIMES, Timeline, as_point, unix_time_hint
 from kvorum._types import Event, Time
 from kvorum_proto.command_pb2 import HistoryEvent
@@ -21,6 +22,10 @@ BULK_GAP_US_MAX = 500_000
 """A longer pause ends a bulk change."""
 BULK_CHANGES_MAX = 100_000
 """A bulk change ends this many changes later, so that a steady load does not extend it forever."""
+INCOMPLETE = (
+    "is before the retained history, so older changes may be missing from the list; search an "
+    "archive with --from-backup (Python: from_backup)"
+)
 
 Change = tuple[int, HistoryEvent]
 """A change with its group."""
@@ -106,16 +111,37 @@ class Selection:
                         f"revision {bound} is in the future{unix_time_hint(bound)}"
                     )
         streams = {group: self._of_group(group, last, limit) for group, last in newest.items()}
-        heads = {g: head for g, one in streams.items() if (head := await anext(one, None))}
+        is_reported = False
+
+        async def advance(group: int) -> HistoryEvent | None:
+            nonlocal is_reported
+            head = await anext(streams[group], None)
+            # The check follows the read, because a compaction may overtake the search.
+            if head is None and not is_reported and await self._lacks_start(group):
+                is_reported = True
+                since = self.since
+                start = since.isoformat() if isinstance(since, datetime) else f"revision {since}"
+                warn_application(f"{start} {INCOMPLETE}")
+            return head
+
+        heads = {group: head for group in streams if (head := await advance(group))}
         while heads:
             group = max(heads, key=lambda one: heads[one].time_us)
             yield group, heads[group]
             if (limit := limit - 1) == 0:
                 return
-            if head := await anext(streams[group], None):
+            if head := await advance(group):
                 heads[group] = head
             else:
                 del heads[group]
+
+    async def _lacks_start(self, group: int) -> bool:
+        """Return whether compaction may have discarded changes from `since` on."""
+        if isinstance(self.since, datetime):
+            return await self._starts_after(group, max(1, to_microseconds(self.since) - 1))
+        if not self.since:
+            return False
+        return self.since <= await self.timeline.compacted_revision(group)
 
     async def _revision_at(self, group: int, moment: datetime) -> int:
         """Return 0 if it is unknown. The history must stay readable if a clock was wrong."""

@@ -52,7 +52,8 @@ class HistoryMethods(KeyValue):
         Args:
             key: A single key. It may have been deleted.
             prefix: Select the keys with this prefix instead.
-            since: The earliest revision or time to include.
+            since: The earliest revision or time to include. If it is before the retained history,
+                the result may be incomplete, which causes a `UserWarning`.
             until: The latest revision or time to include.
             author: Only the changes of this user, or of `"(anonymous)"` or `"(expired)"`.
             limit: The maximum number of events; 0 means no limit.

@@ -112,7 +112,7 @@ class Revert:
         source: For an archive, the folder that was read, which ends with the cluster id. Otherwise
             None.
         authors: In a preview, the last author of each key to write. Above 500 keys, only some.
-        warnings: Messages about a doubtful target, pattern or backup.
+        warnings: Messages about a doubtful target, pattern or backup, or about skipped keys.
         conflicts: The keys that were not written because they changed after the preview.
     """
 
@@ -246,13 +246,18 @@ async def differences(
             new = await anext(current, None)
         elif old and new:
             differs = old.value != new.value or bool(old.lease) != bool(new.lease)
+            # A later deadline is not a difference, because every refresh of a session sets one.
+            if ttls and not differs:
+                differs = await ttls.is_shortened(old, new)
             row, item = Difference("change", new.key, old.value, new) if differs else None, old
             old, new = await anext(wanted, None), await anext(current, None)
         if not (row and row.action in selection.actions and row.key in selection):
             continue
         if not item.lease:
             yield row
-        elif ttls and row.action != "delete" and (deadline := await ttls.deadline_of(item)):
+            continue
+        earlier = None if row.action == "delete" else item
+        if ttls and (deadline := await ttls.deadline_of(earlier, row.current)):
             yield row._replace(deadline=deadline)
         else:
             yield Difference("skip", row.key, None, None)

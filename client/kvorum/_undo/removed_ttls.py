@@ -3,7 +3,8 @@
 Deadlines are in the log time of each key's partition, so no wall clock affects them.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from kvorum._core.results import HISTORY
@@ -13,6 +14,12 @@ from kvorum._operations import INT64_MAX
 from kvorum._types import Duration, Item
 from kvorum_proto.command_pb2 import HistoryQuery, Query
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
+
+NEW = "did not exist before and will expire"
+KEPT = "changed but kept the same TTL or lease"
+UNKNOWN = (
+    f"had a granted or revoked lease, or lost a TTL below feature level {EXPIRY_HISTORY_LEVEL}"
+)
 
 
 def records_ttls(caller: Caller) -> bool:
@@ -41,8 +48,19 @@ class TtlClock(NamedTuple):
         return remaining_ms / 1000 if remaining_ms >= max(1, self.ttl_ms_min) else None
 
 
+class Removal(NamedTuple):
+    """A change that took a key's TTL away, or the expiry of the key."""
+
+    revision: int = 0
+    lease: int = 0
+    deadline: int = 0
+    """When the key would have expired, or 0 if that has passed."""
+    shorter_lease: int = 0
+    """The lease that the key got instead, if that ends before `deadline`."""
+
+
 class RemovedTtls:
-    """The first TTL that each key of `timeline` lost after the revision `after` of its group.
+    """The TTLs that the keys of `timeline` lost after the revision `after` of their group.
 
     The history records this only for private leases, so locks and the keys of granted leases have
     no deadline here.
@@ -51,32 +69,80 @@ class RemovedTtls:
     def __init__(self, timeline: Timeline, after: Mapping[int, int]) -> None:
         self._timeline = timeline
         self._after = after
-        self._deadlines: dict[bytes, tuple[int, int]] | None = None
-        """The removed lease of each key, and its deadline, or 0 if that has passed."""
+        self._first_removals: dict[bytes, Removal] | None = None
+        self._skips: dict[str, tuple[int, bytes]] = {}
+        """The number of keys and the first key, by the reason for skipping them."""
 
-    async def deadline_of(self, item: Item) -> int:
-        """Return the deadline of the earlier `item`, or 0 if it has passed or is unknown."""
-        if self._deadlines is None:  # most reverts involve no lease, and need not read the history
-            self._deadlines = await self._read()
-        lease, deadline = self._deadlines.get(item.key, (0, 0))
-        return deadline if lease == item.lease else 0
+    async def deadline_of(self, old: Item | None, new: Item | None) -> int:
+        """Return the deadline with which to revert the current `new` to the earlier `old`.
 
-    async def _read(self) -> dict[bytes, tuple[int, int]]:
+        Return 0 if the key must be skipped. `old` has a lease, or is None if `new` has one.
+        """
+        if old is None:
+            assert new is not None, "the key exists in one of the states"
+            return self._skip(new.key, NEW)
+        if new is not None and new.lease == old.lease:
+            return self._skip(old.key, KEPT)
+        removal = await self._removal_of(old)
+        if removal.lease == old.lease:
+            return removal.deadline
+        has_expired = removal.revision and not removal.lease
+        return 0 if has_expired else self._skip(old.key, UNKNOWN)
+
+    async def is_shortened(self, old: Item, new: Item) -> bool:
+        """Return whether a write has replaced the TTL of `old` with one that ends earlier."""
+        if not old.lease or new.lease in (0, old.lease):
+            return False
+        removal = await self._removal_of(old)
+        return (removal.lease, removal.shorter_lease) == (old.lease, new.lease)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield why keys were skipped, except for those that would have expired anyway."""
+        for reason, (count, key) in self._skips.items():
+            keys = "1 key" if count == 1 else f"{count} keys"
+            yield f"skipping {keys} that {reason}, such as {repr(key[:60])[1:]}"
+
+    def _skip(self, key: bytes, reason: str) -> int:
+        count, first = self._skips.get(reason, (0, key))
+        self._skips[reason] = count + 1, first
+        return 0
+
+    async def _removal_of(self, item: Item) -> Removal:
+        """Return the first removal after `item` was written, or an empty one."""
         timeline = self._timeline
-        deadlines: dict[bytes, tuple[int, int]] = {}
-        if not records_ttls(timeline.caller):
-            return deadlines
-        for group, after in self._after.items():
-            clock: TtlClock | None = None
-            # The changes come newest first, so the oldest one of each key remains.
-            async for change in timeline.changes(
-                group, after=after, keys_only=True, allow_compacted=True
-            ):
-                key, leases = change.item.key, change.leases
-                if not leases.removed_lease:
-                    continue
+        if self._first_removals is None:  # most reverts involve no lease, and need no history
+            self._first_removals = await _first_removals(timeline, self._after)
+        removal = self._first_removals.get(item.key, Removal())
+        if not 0 < removal.revision <= item.mod_revision:
+            return removal
+        # The key was written after `after`, for example while a bulk change was running.
+        group = (await timeline.caller.table("revert", timeline.timeout)).group_of(item.key)
+        single = replace(timeline, key=item.key, range_end=b"")
+        return (await _first_removals(single, {group: item.mod_revision})).get(item.key, Removal())
+
+
+async def _first_removals(timeline: Timeline, starts: Mapping[int, int]) -> dict[bytes, Removal]:
+    """Return the first removal of each key after the revision in `starts` of its group."""
+    removals: dict[bytes, Removal] = {}
+    if not records_ttls(timeline.caller):
+        return removals
+    for group, after in starts.items():
+        clock: TtlClock | None = None
+        # The changes come newest first, so the oldest one of each key remains.
+        async for change in timeline.changes(
+            group, after=after, keys_only=True, allow_compacted=True
+        ):
+            item, leases = change.item, change.leases
+            if change.author.expired:
+                removals[item.key] = Removal(item.mod_revision)
+            elif leases.removed_lease:
                 if clock is None:
-                    clock = await TtlClock.read(timeline.caller, group, key, timeline.timeout)
-                is_alive = clock.ttl_until(leases.removed_deadline) is not None
-                deadlines[key] = leases.removed_lease, leases.removed_deadline if is_alive else 0
-        return deadlines
+                    clock = await TtlClock.read(timeline.caller, group, item.key, timeline.timeout)
+                deadline = leases.removed_deadline
+                if clock.ttl_until(deadline) is None:
+                    deadline = 0
+                shorter = item.lease if leases.deadline < deadline else 0
+                removals[item.key] = Removal(
+                    item.mod_revision, leases.removed_lease, deadline, shorter
+                )
+    return removals

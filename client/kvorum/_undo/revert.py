@@ -83,7 +83,8 @@ class RevertMethods(KeyValue):
             from_backup: Instead of `to`, the path of a backup, or a backup open for binary reading.
                 With a time as `to`, an archive: a directory or `s3://BUCKET/PREFIX`.
             with_ttl: Also revert the keys that had a TTL and would not have expired yet. They get
-                their remaining time. Requires feature level 8, and excludes `from_backup`.
+                their remaining time. Requires feature level 8, and excludes `from_backup`. Other
+                skipped keys cause a `UserWarning`, unless they would have expired.
             skip_conflicts: As in `apply_revert`.
             diff: Keep the current values for `Revert.replaced`.
             dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`.
@@ -137,8 +138,9 @@ class RevertMethods(KeyValue):
                 await plan._fill(differences(wanted, current, selection, ttls), table, diff)
             except Compacted as error:
                 raise Compacted(f"{error}; {BACKUP_HINT}", error.oldest_revision) from None
-            if with_ttl and plan.skipped and not records_ttls(self._caller):
-                plan.warnings += (TTLS_NOT_RECORDED,)
+            if ttls and plan.skipped:
+                is_recorded = records_ttls(self._caller)
+                plan.warnings = tuple(ttls.warnings()) if is_recorded else (TTLS_NOT_RECORDED,)
         else:
             backup = await read_source(self._caller, from_backup, point, selection, read_progress)
             plan, current = Revert(self._caller, backup.time), await present(timeline)

@@ -121,6 +121,14 @@ def test_wrong_client_clock_affects_only_ages(store, undo_of, monkeypatch, error
         store.revert(prefix="clock/", before="0s ago")
 
 
+def test_hint_of_import_states_that_new_keys_with_a_ttl_stay(cluster, tmp_path, capsys):
+    file = tmp_path / "keys"
+    file.write_text(json.dumps({"key": "imported", "value": "", "ttl": 3600}))
+    options = ["--endpoints", cluster.endpoints, "--timeout", str(WAIT_TIMEOUT_SECONDS)]
+    assert run([*options, "import", str(file)]) == 0
+    assert ", except for new keys with a TTL: kvorum revert" in capsys.readouterr().err
+
+
 def test_hint_below_level_8_states_that_it_omits_ttls(tmp_path, capsys):
     with reusable_cluster(tmp_path, 1, options=["--initial-level", "7"]) as old:
         options = ["--endpoints", old.endpoints, "--timeout", str(WAIT_TIMEOUT_SECONDS)]

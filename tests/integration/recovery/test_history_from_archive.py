@@ -67,6 +67,9 @@ async def test_archived_history_equals_the_history_before_compaction(tmp_path):
             await kv.history("k", from_backup=site.files("bases")[0])
         with pytest.warns(UserWarning, match="starts at"):
             await kv.history("k", since=times[0] - timedelta(1), from_backup=site.root)
+        for bound in ({"since": datetime.now(UTC) + timedelta(1)}, {"until": 10**6}):
+            with pytest.warns(UserWarning, match="ends at"):
+                await kv.history("k", **bound, from_backup=site.root)
 
     # The cluster has stopped.
     site.files("segments")[2].unlink()
@@ -79,6 +82,18 @@ async def test_archived_history_equals_the_history_before_compaction(tmp_path):
     assert done.returncode == 0
     assert done.stdout.splitlines()[0].endswith("delete\tapp/*\t(21 keys)")
     assert "changes may be missing" in done.stderr
+
+
+async def test_archived_history_since_revision_before_the_archive_warns(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        site, before = Site(kv, tmp_path / "archive"), await kv.put("k", "unlisted")
+        follower = await site.follower()
+        await follower.step()
+        await site.write(follower, "listed")
+        with pytest.warns(UserWarning, match=f"starts at revision {before.revision + 1}"):
+            events = await kv.history("k", since=before.revision, from_backup=site.root)
+        assert [one.value for one in events] == [b"listed"]
+        assert await kv.history("k", since=before.revision + 1, from_backup=site.root) == events
 
 
 async def test_archived_history_names_removed_users_and_gaps(tmp_path):

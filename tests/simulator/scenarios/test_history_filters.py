@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from kvorum import InvalidRequest, SeveralPartitions
+from kvorum._kv.timeline import Timeline
 from kvorum._undo.changed_keys import ChangedKeys
 from kvorum._undo.history import BULK_KEYS_MIN
 from kvorum._undo.history_methods import HistoryMethods
@@ -50,10 +51,32 @@ def test_history_since_compacted_revision_lists_the_retained_changes():
     async def program(kv):
         revisions = [(await kv.put("key", "")).revision for _ in range(6)]
         await kv.compact(revisions[2])
-        events = await kv.history("key", since=revisions[1], until=revisions[4])
+        with pytest.warns(UserWarning, match=f"revision {revisions[2]} is before the retained"):
+            events = await kv.history("key", since=revisions[2], until=revisions[4])
         assert [one.revision for one in events] == [revisions[4], revisions[3]]
+        assert await kv.history("key", since=revisions[3], until=revisions[4]) == events
 
     run_client(program, partitions=1)
+
+
+def test_history_since_compacted_time_warns_once_and_names_the_archive():
+    async def program(kv):
+        for _ in range(3):
+            await kv.put_many({f"app/{number}": "" for number in range(20)})
+            await asyncio.sleep(1)
+        times = [one.time for one in await kv.history("app/0")]
+        early = times[-1] - timedelta(hours=1)
+        assert len(await kv.history(prefix="app/", since=early)) == 60
+        timeline = await Timeline.of(kv._caller, b"app/", b"app0", None, "test")
+        for group, revision in (await timeline.now()).items():
+            await kv.compact(revision, group=group)
+        with pytest.warns(UserWarning, match="--from-backup") as caught:
+            assert len(await kv.history(prefix="app/", since=early)) < 60
+        assert len(caught) == 1
+        await kv.put("app/new", "")
+        assert len(await kv.history(prefix="app/", since=times[0] + timedelta(seconds=0.5))) == 1
+
+    run_client(program)
 
 
 def test_bulk_changes_amid_other_writes_are_folded_and_undone_alone():
@@ -175,6 +198,24 @@ def test_preview_of_a_series_lists_every_key_that_its_undo_writes():
         assert [item.key async for item in kv.scan(prefix="")] == keys
 
     run_client(program)
+
+
+def test_undo_of_bulk_delete_restores_keys_that_were_refreshed_meanwhile():
+    async def program(kv):
+        keys = [f"session/{number}" for number in range(20)]
+        for key in keys:
+            await kv.put(key, "", ttl=600)
+        await kv.delete(keys[0])
+        await kv.put(keys[-1], "refreshed", ttl=900)
+        for key in keys[1:]:
+            await kv.delete(key)
+        result = await undo_change(kv, await largest_change(kv, "delete"))
+        assert result == {"reverted": 20, "conflicts": 0, "leased": 0}
+        item = await kv.get(keys[-1])
+        assert item.value == b"refreshed"
+        assert (await kv.lease_info(item.lease)).remaining == pytest.approx(900, abs=2)
+
+    run_client(program, partitions=1)
 
 
 def test_undo_of_bulk_put_keeps_new_keys_with_a_ttl():

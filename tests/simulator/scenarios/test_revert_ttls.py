@@ -57,6 +57,46 @@ def test_deleted_and_overwritten_keys_get_their_remaining_time(partitions):
     run_client(program, partitions=partitions)
 
 
+def test_revert_explains_each_skipped_key_that_has_not_expired():
+    async def program(kv):
+        await kv.put("s/granted", "", lease=await kv.grant_lease(ttl=100))
+        await kv.increment("s/counter", ttl=100)
+        await kv.put("s/expired", "", ttl=2)
+        await kv.put("s/deleted", "", ttl=2)
+        point = await kv.restore_point(prefix="s/")
+        await kv.delete("s/deleted")
+        await kv.delete("s/granted")
+        await kv.increment("s/counter")
+        await kv.put("s/new", "", ttl=100)
+        await asyncio.sleep(5)
+        plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
+        assert (plan.writes, plan.skipped) == (0, 5)
+        assert plan.warnings == (
+            "skipping 1 key that changed but kept the same TTL or lease, such as 's/counter'",
+            "skipping 1 key that had a granted or revoked lease, or lost a TTL below feature "
+            "level 8, such as 's/granted'",
+            "skipping 1 key that did not exist before and will expire, such as 's/new'",
+        )
+
+    run_client(program)
+
+
+def test_same_value_is_reverted_only_if_its_ttl_was_shortened():
+    async def program(kv):
+        for name in ("shortened", "refreshed"):
+            await kv.put(f"s/{name}", "same", ttl=100)
+        point = await kv.restore_point(prefix="s/")
+        await asyncio.sleep(10)
+        await kv.put("s/shortened", "same", ttl=20)
+        await kv.put("s/refreshed", "same", ttl=100)
+        for writes in (1, 0):
+            assert (await kv.revert(prefix="s/", to=point, with_ttl=True)).writes == writes
+        assert await remaining(kv, "s/shortened") == pytest.approx(90, abs=1)
+        assert await remaining(kv, "s/refreshed") == pytest.approx(100, abs=1)
+
+    run_client(program)
+
+
 def test_key_that_expires_after_the_preview_is_not_revived():
     async def program(kv):
         await kv.put("s/long", "", ttl=100)
