@@ -129,9 +129,10 @@ class LeaseKeeper:
 
     def remaining(self, kept_lease: KeptAliveLease) -> float:
         """Return the seconds for which the lease is guaranteed to live without renewal."""
+        now = self.now()
         if not kept_lease.is_kept or self.caller.connections.is_inherited:
             return 0.0
-        return max(0.0, kept_lease.expires_at - self.now())
+        return 0.0 if kept_lease.overdue(now) else kept_lease.expires_at - now
 
     def overdue(self, kept_lease: KeptAliveLease) -> str | None:
         """Return the reason why this process can no longer rely on the lease, or None."""

@@ -35,6 +35,7 @@ class KeptAliveLease:
         "expires_at",
         "group",
         "is_kept",
+        "is_overdue",
         "is_renewing",
         "lease",
         "renew_at",
@@ -50,6 +51,8 @@ class KeptAliveLease:
         self.ttl = ttl
         self.ended = ended
         self.is_kept = False
+        self.is_overdue = False
+        """Whether `overdue` has reported a loss, which a late renewal must not undo."""
         self.is_renewing = False
         self.was_missing = False
         """Whether the revocation found that another client had revoked the lease."""
@@ -71,8 +74,9 @@ class KeptAliveLease:
 
         The result is also None if the client has stopped renewing the lease.
         """
-        if not self.is_kept or now < self.expires_at:
+        if not self.is_kept or (now < self.expires_at and not self.is_overdue):
             return None
+        self.is_overdue = True
         return f"it could not be renewed within its ttl of {self.ttl:g} s"
 
     def is_due(self, now: float) -> bool:
@@ -143,10 +147,10 @@ class Renewals:
         """
         for kept_lease, ttl_ms in zip(requested, ttls_ms, strict=True):
             kept_lease.is_renewing = False
-            if ttl_ms:
-                kept_lease.renewed(sent_at)
-            else:
+            if not ttl_ms:
                 self._end(kept_lease, "the lease expired or was revoked")
+            elif not kept_lease.is_overdue:
+                kept_lease.renewed(sent_at)
         self._plan()
 
     def failed(self, requested: Iterable[KeptAliveLease], now: float) -> None:

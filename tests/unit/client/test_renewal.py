@@ -84,3 +84,15 @@ def test_dropped_lease_is_neither_renewed_nor_reported() -> None:
     assert not holder.reported
     assert not holder.renewals
     assert holder.renewals.wake_at == float("inf")
+
+
+def test_late_renewal_does_not_undo_a_reported_loss() -> None:
+    renewals = Renewals()
+    reasons: list[str] = []
+    kept = KeptAliveLease(1, 7, ttl=9.0, since=100.0, ended=reasons.append)
+    renewals.keep(kept)
+    requested = renewals.take_due(108.0)
+    assert kept.overdue(109.5)
+    renewals.answered(requested, [9000], 108.0)
+    renewals.end_overdue(109.6)
+    assert reasons == ["it could not be renewed within its ttl of 9 s"]
