@@ -351,6 +351,9 @@ class Pump(Generic[Frame]):
             await asyncio.wait(list(self._background_calls))
 
     def _resume(self) -> None:
+        if any(task in _stream_tasks and task.cancelling() for task in asyncio.all_tasks()):
+            self.loop.call_later(SHUTDOWN_SECONDS, self._resume)  # another stream is winding down
+            return
         self._pauses -= 1
         self._flush()
 

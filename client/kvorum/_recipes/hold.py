@@ -81,8 +81,15 @@ class LockState:
         return [hold for hold in unreleased if not hold.is_disowned] or unreleased
 
     def releasable(self) -> list[Hold]:
-        """Return the holds that an unrelated thread or task may release."""
-        return [hold for hold in self.claimed() if not hold.is_block]
+        """Return the holds that an unrelated thread or task may release.
+
+        Disowned holds count, because their owner may have left the release to another thread.
+        """
+        return [hold for hold in list(self.holds) if not (hold.is_released or hold.is_block)]
+
+    def has_rivals(self) -> bool:
+        """Return whether the object has unreleased holds of several acquisitions."""
+        return len({hold.contender for hold in list(self.holds) if not hold.is_released}) > 1
 
     def match_releases(self) -> list[Hold]:
         """Return the holds that `unmatched_releases` must have ended, and subtract their number.

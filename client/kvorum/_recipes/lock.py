@@ -118,7 +118,8 @@ class Lock:
     def owned(self) -> bool:
         """Whether the calling thread or task has acquired this object, and still holds it.
 
-        Once this has reported a loss, the caller need not release the lock.
+        Once this has reported a loss, the caller need not release the lock, unless the program
+        leaves releases of this object to unrelated threads or tasks.
         """
         caller = Owner.of_caller()
         hold = own_hold(self._related(caller), caller)
@@ -126,8 +127,7 @@ class Lock:
             return False
         if hold.contender.is_held:
             return True
-        # An unmatched release may be this hold's, and must not come to count for its successor.
-        if not (hold.is_block or hold.is_disowned or self._state.unmatched_releases):
+        if not (hold.is_block or hold.is_disowned):
             hold.guard = self._new_guard()  # frees the shared guard for later holds
             hold.guard.reset(hold.contender.loss)
             self._client.holds.disown(hold)
@@ -292,6 +292,8 @@ class Lock:
                 caller.retire()
         if contender is None:
             return None
+        if not is_block:
+            self._forget_disowned(caller)
         hold = Hold(self._state, contender, caller, self._guard_for(contender, caller), is_block)
         contender.depth += 1
         self._client.holds.add(hold)
@@ -300,19 +302,26 @@ class Lock:
             self._pinned = None  # the application now uses this copy as an ordinary lock
         return hold
 
+    def _forget_disowned(self, caller: Owner) -> None:
+        """Drop the lost holds that `caller` has replaced, because one release will end both."""
+        if not self._state.unmatched_releases:
+            for hold in self._related(caller):
+                if hold.is_disowned and own_hold([hold], caller):
+                    self._client.holds.remove(hold)
+
     def _reenter(self, caller: Owner, *, is_block: bool) -> Contender | None:
         """Return the contender of the caller's hold if that can be re-entered."""
         outer = self._own_under(self._queue.prefix, caller)
-        while outer is not None and outer.is_disowned:
-            if self._reentrant and outer.encloses(caller, is_block=is_block):
-                break
-            self._client.holds.remove(outer)
-            outer = self._own_under(self._queue.prefix, caller)
         if outer is None:
             return None
-        if not self._reentrant and outer.lock is not self._state:
+        if not self._reentrant and (outer.lock is not self._state or outer.is_disowned):
+            return None
+        if outer.is_disowned and not outer.encloses(caller, is_block=is_block):
+            outer.owner.functions = []  # a later call of the same function is not inside the hold
             return None
         if not outer.contender.is_held:
+            if outer.lock.unmatched_releases:  # another thread may have released it already
+                return None
             raise LockLost(
                 f"{self._name} was lost since it was acquired, so it cannot be re-entered; release "
                 "it first, then acquire it again"
@@ -513,7 +522,13 @@ class Lock:
 
     def _related(self, caller: Owner) -> list[Hold]:
         holds = self._client.holds.related(caller)
-        return [hold for hold in holds if hold.lock is self._state and not hold.is_released]
+        holds = [hold for hold in holds if hold.lock is self._state and not hold.is_released]
+        if (
+            any(hold.owner.is_other_pool_call(caller) for hold in holds)
+            and self._state.has_rivals()
+        ):
+            return [hold for hold in holds if not hold.owner.is_other_pool_call(caller)]
+        return holds
 
     def _related_blocks(self, caller: Owner) -> list[Hold]:
         holds = self._client.holds.related(caller)
@@ -523,6 +538,8 @@ class Lock:
         """Return the caller's hold in the wait queue `prefix`, through any `Lock` object."""
         holds = self._client.holds.related(caller)
         holds = [hold for hold in holds if hold.lock.prefix == prefix and not hold.is_released]
+        if not self._reentrant:  # a reentrant lock stays with its thread, as an `RLock` does
+            holds = [hold for hold in holds if not hold.owner.is_other_pool_call(caller)]
         return own_hold(holds, caller)
 
     def _exiting(self, caller: Owner) -> Hold | None:

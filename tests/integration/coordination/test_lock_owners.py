@@ -81,6 +81,39 @@ def test_release_for_the_successor_does_not_hide_the_loss(blocking, is_loss_know
     assert not lock.locked()
 
 
+def test_pool_thread_of_the_successor_does_not_lend_its_hold(blocking):
+    lock = blocking.lock("pooled")
+    with ThreadPoolExecutor(1) as pool:
+        blocking.break_lock("pooled", pool.submit(lock.acquire).result())
+        pool.submit(lock.acquire).result()
+        with pytest.raises(LockLost):
+            pool.submit(blocking.put, "k", "late", holding=lock).result()
+        with pytest.warns(UserWarning, match="several acquisitions"):
+            pool.submit(lock.release).result()
+        assert lock.locked()
+        pool.submit(lock.release).result()
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("is_handed_over", [False, True])
+def test_release_after_owned_has_reported_a_loss_keeps_the_successors_lock(
+    blocking, is_handed_over
+):
+    lock = blocking.lock("disowned")
+    blocking.break_lock("disowned", lock.acquire())
+    in_other_thread(lock.acquire)
+    assert not lock.owned
+    assert not lock.acquire(timeout=0.01)
+    if is_handed_over:
+        with pytest.warns(UserWarning, match="several acquisitions"):
+            in_other_thread(lock.release)
+    else:
+        lock.release()
+    assert lock.locked()
+    in_other_thread(lock.release)
+    assert not lock.locked()
+
+
 def test_unrelated_releases_free_one_permit_each(blocking):
     permit = blocking.semaphore("pool", permits=2).permit()
     in_other_thread(permit.acquire)
