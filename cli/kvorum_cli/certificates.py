@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import re
 import secrets
-import tempfile
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -34,8 +33,9 @@ from kvorum_cli.input_files import open_input
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.signals import deferring_signals
 from kvorum_cli.views.output import as_typed
-from kvorum_proto.durability import full_sync
+from kvorum_proto.durability import make_durably
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
+from kvorum_proto.staged_file import staged_file, write_durably
 from kvorum_proto.user_files import STANDARD_STREAM
 
 BACKDATED = timedelta(minutes=5)
@@ -155,7 +155,7 @@ def make_ca(
     """Create a CA in `directory`, creating the directory if needed. Raise Stop on failure."""
     files = _target_files(directory, CA_NAME, force=force)
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_durably(directory)
     except OSError as error:
         raise Stop(Exit.REFUSED, f"cannot create {directory}: {error.strerror}") from None
     key = ec.generate_private_key(ec.SECP256R1())
@@ -238,9 +238,8 @@ def make_browser_file(files: Files) -> str:
         serialization.BestAvailableEncryption(password.encode()),
     )
     try:
-        with deferring_signals(), ExitStack() as undo:
-            _write_temporary(files.browser, content, 0o600, undo).replace(files.browser)
-            undo.pop_all()
+        with deferring_signals():
+            write_durably(files.browser, content)
     except OSError as error:
         raise Stop(Exit.REFUSED, f"cannot write {files.browser}: {error.strerror}") from None
     return password
@@ -506,35 +505,23 @@ def _write(
             for path in () if force else (files.key, files.certificate):
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
                 undo.callback(path.unlink, missing_ok=True)
-            fresh = [
-                (_write_temporary(path, content, mode, undo), path)
-                for path, content, mode in (
-                    (files.key, secret, 0o600),
-                    (files.certificate, public, 0o644),
-                )
-            ]
-            for written, path in fresh:
-                written.replace(path)
+            with (
+                staged_file(files.certificate, files.directory, _publish_readable) as certificate,
+                staged_file(files.key, files.directory, os.replace) as key_file,
+            ):
+                # The key is published first, so the certificate must fit on the disk by then.
+                certificate.write(public)
+                certificate.flush()
+                key_file.write(secret)
             undo.pop_all()
     except FileExistsError as error:
         raise _exists(Path(error.filename)) from None
     except OSError as error:
-        path = error.filename or files.directory
+        path = error.filename2 or error.filename or files.directory
         raise Stop(Exit.REFUSED, f"cannot write {path}: {error.strerror}") from None
     return IssuedCertificate(Certificate.of(chain[0]), files, replaced)
 
 
-def _write_temporary(path: Path, content: bytes, mode: int, undo: ExitStack) -> Path:
-    """Write `content` to a temporary file next to `path`, and return the temporary file's path.
-
-    Only its owner can read the file until it gets the permissions `mode`.
-    """
-    descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    written = Path(name)
-    undo.callback(written.unlink, missing_ok=True)
-    with open(descriptor, "wb") as file:
-        file.write(content)
-        file.flush()
-        os.chmod(descriptor if os.chmod in os.supports_fd else written, mode)
-        full_sync(descriptor)
-    return written
+def _publish_readable(staged: Path, path: Path) -> None:
+    staged.chmod(0o644)
+    staged.replace(path)

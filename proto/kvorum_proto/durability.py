@@ -3,6 +3,7 @@
 import errno
 import os
 import sys
+from pathlib import Path
 
 
 def full_sync(descriptor: int) -> None:
@@ -19,3 +20,30 @@ def full_sync(descriptor: int) -> None:
             if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
                 raise
     os.fsync(descriptor)
+
+
+def sync_directory(path: Path) -> None:
+    """Make the entries of the directory `path` durable."""
+    if os.name == "nt":  # Windows cannot open a directory
+        return
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        full_sync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def make_durably(path: Path, mode: int = 0o777) -> None:
+    """Create the directory `path` with `mode`, and its missing parents. Raise OSError.
+
+    The parent of each new directory is synced. Otherwise a power failure could lose the directory,
+    including the files in it that were synced.
+    """
+    if path.is_dir():
+        return
+    if path.exists():
+        raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path))
+    if not path.parent.exists():
+        make_durably(path.parent)
+    path.mkdir(mode, exist_ok=True)
+    sync_directory(path.parent)

@@ -9,6 +9,8 @@ import json
 from collections.abc import Iterable
 from pathlib import Path
 
+from kvorum_proto.staged_file import write_durably
+
 FILE = "lost-nodes.json"
 
 
@@ -20,7 +22,7 @@ def write_lost_nodes(data: Path, names: Iterable[str]) -> None:
     recovery fail.
     """
     with contextlib.suppress(OSError):
-        (data / FILE).write_text(json.dumps({"lost": sorted(names)}) + "\n", encoding="utf-8")
+        write_durably(data / FILE, json.dumps({"lost": sorted(names)}).encode() + b"\n")
 
 
 def read_lost_nodes(data: Path) -> frozenset[str]:

@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from kvorum_proto.durability import full_sync
+from kvorum_proto.durability import full_sync, sync_directory
 from kvorum_proto.user_files import private_opener
 
 DESCRIPTORS = "/proc/self/fd"
@@ -47,6 +47,12 @@ def staged_file(
         part.unlink(missing_ok=True)
 
 
+def write_durably(file: Path, content: bytes) -> None:
+    """Create or replace the private file `file`, atomically and durably. Raise OSError."""
+    with staged_file(file, file.parent, os.replace) as opened:
+        opened.write(content)
+
+
 def _open_unnamed(directory: Path) -> BinaryIO | None:
     if hasattr(os, "O_TMPFILE") and os.path.isdir(DESCRIPTORS):
         with suppress(OSError):
@@ -68,14 +74,3 @@ def _delete_abandoned(directory: Path) -> None:
                 with part.open("r+b") as opened:
                     _lock(opened)
                 part.unlink()
-
-
-def sync_directory(path: Path) -> None:
-    """Make the entries of the directory `path` durable."""
-    if os.name == "nt":  # Windows cannot open a directory
-        return
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        full_sync(descriptor)
-    finally:
-        os.close(descriptor)

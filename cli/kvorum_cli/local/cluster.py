@@ -32,9 +32,10 @@ from kvorum_cli.exits import Exit, Stop, require_unix
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_cli.views.output import as_typed
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, default_replicas, write_quorum_problem
-from kvorum_proto.durability import full_sync
+from kvorum_proto.durability import make_durably
 from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.server_extra import installation_problem
+from kvorum_proto.staged_file import write_durably
 from kvorum_proto.user_files import private_opener
 
 MANIFEST = "cluster.json"
@@ -398,7 +399,7 @@ class LocalCluster:
             if self.manifest.dns:
                 require_port(node.dns_address)
         try:
-            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_durably(self.directory, 0o700)
             self._certify()
             self._save()
             for node in chosen:
@@ -606,12 +607,7 @@ def load_manifest(directory: Path) -> Manifest | None:
 
 def _replace(path: Path, content: str) -> None:
     """Atomically replace the file at `path` with `content` and a final newline."""
-    fresh = path.with_name(f"{path.name}.new")
-    with open(fresh, "w", encoding="utf-8", opener=private_opener) as file:
-        file.write(content + "\n")
-        file.flush()
-        full_sync(file.fileno())
-    fresh.replace(path)
+    write_durably(path, f"{content}\n".encode())
 
 
 def lock_directory(directory: Path) -> ExitStack:
@@ -625,7 +621,7 @@ def lock_directory(directory: Path) -> ExitStack:
     with ExitStack() as stack:
         try:
             is_new = not directory.exists()
-            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_durably(directory, 0o700)
             descriptor = os.open(directory, os.O_RDONLY)
             stack.callback(os.close, descriptor)
             if is_new:

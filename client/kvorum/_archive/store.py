@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from kvorum._archive.errors import ArchiveError, ArchiveIOError
-from kvorum_proto.staged_file import staged_file, sync_directory
+from kvorum_proto.durability import make_durably, sync_directory
+from kvorum_proto.staged_file import staged_file
 
 EXCLUSIVE_BYTES_MAX = 4 << 20
 """A larger object needs a unique name, because a multipart upload is not conditional."""
@@ -71,7 +72,7 @@ class DirectoryStore:
         self._root = root
         if create:
             with self._errors():
-                root.mkdir(0o700, parents=True, exist_ok=True)
+                make_durably(root, 0o700)
 
     def names(self, folder: str) -> list[str]:
         with self._errors():

@@ -9,7 +9,6 @@ import argparse
 import contextlib
 import hashlib
 import json
-import os
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -19,7 +18,7 @@ from pathlib import Path
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP, default_replicas
 from kvorum_proto.amounts import parse_limits
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
-from kvorum_proto.durability import full_sync
+from kvorum_proto.durability import make_durably, sync_directory
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.user_files import STANDARD_STREAM, seekable
@@ -261,23 +260,16 @@ def _staging(data: Path) -> Iterator[Path]:
     crash leaves it under a name that no node uses.
     """
     staging = data.with_name(data.name + STAGING_SUFFIX)
-    staging.mkdir(parents=True)
+    make_durably(staging.parent)
+    staging.mkdir()
     try:
         yield staging
-        _sync_directory(staging)
+        sync_directory(staging)
         staging.rename(data)
     except BaseException:
         shutil.rmtree(staging, ignore_errors=True)
         raise
-    _sync_directory(data.parent)
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        full_sync(descriptor)
-    finally:
-        os.close(descriptor)
+    sync_directory(data.parent)
 
 
 def _write_log(

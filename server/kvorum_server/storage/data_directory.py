@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_proto.durability import full_sync
+from kvorum_proto.durability import sync_directory
+from kvorum_proto.staged_file import write_durably
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import (
     DirectoryGone,
@@ -238,7 +239,7 @@ def make_state_directory(data: Path, identity: NodeId) -> None:
         staging.mkdir(parents=True, exist_ok=True)
         _write_owner(staging / IDENTITY_FILE, identity)
         os.rename(staging, state)
-        _sync(data)
+        sync_directory(data)
 
 
 def _write_owner(path: Path, identity: NodeId) -> None:
@@ -326,11 +327,8 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
     """
     target = _quarantine_path(data)
     target.mkdir(exist_ok=True)
-    _sync(data)
-    path = target / DAMAGE_FILE
-    path.write_text(f"{damage.found}\n", encoding="utf-8")
-    with path.open("rb") as file:
-        full_sync(file.fileno())
+    sync_directory(data)
+    write_durably(target / DAMAGE_FILE, f"{damage.found}\n".encode())
     for part in (STATE_DIRECTORY, LOG_DIRECTORY):
         if (data / part).exists():
             _move(data, part, target)
@@ -352,8 +350,8 @@ def _move(data: Path, part: str, target: Path) -> None:
         if part == LOG_DIRECTORY:
             raise LogNotMovable(str(data / part), str(target / part)) from error
         _move_files(data / part, data / part / target.name)
-    _sync(target)
-    _sync(data)
+    sync_directory(target)
+    sync_directory(data)
 
 
 def mark_state_corrupt(data: Path, damage: StorageError) -> None:
@@ -362,11 +360,7 @@ def mark_state_corrupt(data: Path, damage: StorageError) -> None:
 
     A running node calls this when it detects corrupt rows, and then stops.
     """
-    path = data / STATE_DIRECTORY / DAMAGE_FILE
-    path.write_text(f"{damage}\n", encoding="utf-8")
-    with path.open("rb") as file:
-        full_sync(file.fileno())
-    _sync(path.parent)
+    write_durably(data / STATE_DIRECTORY / DAMAGE_FILE, f"{damage}\n".encode())
 
 
 def recorded_corruption(data: Path) -> str:
@@ -397,7 +391,7 @@ def quarantine_state(data: Path, damage: StorageError) -> Path:
         if error.errno != errno.EBUSY:
             raise
         return _move_files(state, state / _state_quarantine_name(number))
-    _sync(data)
+    sync_directory(data)
     return data / _state_quarantine_name(number)
 
 
@@ -415,11 +409,11 @@ def _move_files(state: Path, target: Path) -> Path:
     # the next start still finds that file and quarantines the remaining files.
     for path in sorted(files, key=lambda path: path.name == DAMAGE_FILE):
         if path.name == DAMAGE_FILE:
-            _sync(target)
-            _sync(state)
+            sync_directory(target)
+            sync_directory(state)
         os.rename(path, target / path.name)
-    _sync(target)
-    _sync(state)
+    sync_directory(target)
+    sync_directory(state)
     return target
 
 
@@ -436,11 +430,3 @@ def _quarantine_path(data: Path) -> Path:
     if not (newest / LOG_DIRECTORY).exists():
         return newest
     return data / f"quarantine-{int(newest.name.partition('-')[2]) + 1}"
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        full_sync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -13,7 +13,7 @@ import stat
 import sys
 from pathlib import Path
 
-from kvorum_proto.durability import full_sync
+from kvorum_proto.durability import full_sync, make_durably
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable
 
@@ -223,26 +223,6 @@ class ReadOnlyDisk:
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
-
-
-def make_durably(path: Path) -> None:
-    """Create the directory `path` and its missing parents durably. Raise OSError if a directory
-    cannot be created or synced.
-
-    The parent of each new directory is synced to disk. Without that, a power failure could lose the
-    new directory, including files in it that were synced.
-    """
-    if path.is_dir():
-        return
-    if path.exists():
-        raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path))
-    make_durably(path.parent)
-    path.mkdir(exist_ok=True)
-    descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        full_sync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _acquire_lock(descriptor: int, directory: Path) -> None:

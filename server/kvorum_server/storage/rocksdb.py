@@ -30,6 +30,7 @@ from rocksdict import (
     WriteOptions,
 )
 
+from kvorum_proto.durability import make_durably
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.storage.cursor import (
     TOMBSTONES_MAX,
@@ -53,7 +54,6 @@ from kvorum_server.storage.errors import (
     NewerFormat,
     StorageError,
 )
-from kvorum_server.storage.filedisk import make_durably
 from kvorum_server.storage.gaps import Gaps
 from kvorum_server.storage.manual_compaction import ManualCompaction
 from kvorum_server.storage.space_guard import (

@@ -16,9 +16,8 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.local.machine import sync_times_ms
-from kvorum_proto.durability import full_sync
+from kvorum_proto.durability import full_sync, make_durably
 from kvorum_proto.wire.stream import KEEPALIVE, dial
-from kvorum_server.storage.filedisk import make_durably
 from tests.kit.local_node import local_node
 
 IMITATE_WINDOWS_SCRIPT = """
