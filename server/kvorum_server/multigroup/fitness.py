@@ -13,6 +13,7 @@ from kvorum_proto.levels import FITNESS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import can_elect, can_serve
 from kvorum_server.multigroup.leadership import hand_over, reachable
+from kvorum_server.multigroup.stalls import Probation, RecentStalls
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import (
@@ -61,6 +62,8 @@ class Fitness:
         self._links_count_at: dict[NodeId, int] = {}
         self._had_slow_disk = False
         self._outranked_since: dict[GroupId, int] = {}
+        self._stalls = RecentStalls(config)
+        self._probations: dict[NodeId, Probation] = {}
 
     def receive(self, peer: NodeId, report: FitnessReport, ticks: int) -> None:
         """Record a report that has arrived at the tick `ticks`."""
@@ -68,6 +71,9 @@ class Fitness:
         if before is None or len(report.links) > len(before.links):
             self._links_count_at[peer] = ticks + CONNECT_TIMEOUTS * self._config.election_ticks_max
         self._reports[peer] = report
+        if peer not in self._probations:
+            self._probations[peer] = Probation(self._config)
+        self._probations[peer].observe(ticks, report.is_slow)
         self._expires_at[peer] = ticks + report.valid_ms // self._config.tick_ms
 
     def update(self, ticks: int, sync_ticks: int, lacks_accounts: bool) -> None:
@@ -78,8 +84,10 @@ class Fitness:
                 self._reports.pop(peer, None)
             # A closed link counts until it expires, so that all nodes lose a dead peer together.
             if expires_at < ticks:
-                del self._expires_at[peer], self._links_count_at[peer]
-        before, is_slow = self.own, sync_ticks >= self._config.slow_sync_ticks
+                del self._expires_at[peer], self._links_count_at[peer], self._probations[peer]
+        sync_ticks = self._stalls.effective_ticks(ticks, sync_ticks)
+        before = self.own
+        is_slow = sync_ticks >= self._config.slow_sync_ticks
         if not is_slow:
             self._fast_at = ticks
         sync_ms, links = sync_ticks * self._config.tick_ms, tuple(self._expires_at)
@@ -177,7 +185,11 @@ class Fitness:
     def may_lead(self, peer: NodeId) -> bool:
         """Return whether `peer` is not known to be a slow or a worse leader than this node."""
         report = self._reports.get(peer)
-        return report is None or (not report.is_slow and rank(report) <= rank(self.own))
+        if report is None:
+            return True
+        if report.is_slow or self._probations[peer].is_active(self._ticks):
+            return False
+        return rank(report) <= rank(self.own)
 
     def hand_over(self, replicas: Mapping[GroupId, Replica], outbox: Outbox) -> list[Replica]:
         """Transfer each leadership for which another voter has been better for an election timeout.

@@ -3,6 +3,7 @@
 import pytest
 
 from kvorum_server.multigroup.fitness import Fitness
+from kvorum_server.multigroup.stalls import RecentStalls
 from kvorum_server.replica.base import ReplicaBase
 
 
@@ -33,3 +34,8 @@ def ignore_tick_length(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(
         ReplicaBase, "is_current", lambda self, bound: original(self, bound if self.group else 1000)
     )
+
+
+def judge_by_the_last_sync(patch: pytest.MonkeyPatch) -> None:
+    """A disk that stalls most of the time counts as fit after each fast sync."""
+    patch.setattr(RecentStalls, "effective_ticks", lambda self, now, sync_ticks: sync_ticks)

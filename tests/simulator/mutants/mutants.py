@@ -117,6 +117,7 @@ MUTANTS = (
     Mutant(fitness.keep_leading_with_slow_disk, "kvorum 0.4.0", profiles.no_faults, "slow disk"),
     Mutant(fitness.return_to_unfit_leader, "kvorum 0.4.0", profiles.no_faults, "slow disk"),
     Mutant(fitness.ignore_tick_length, "kvorum 0.4.0", profiles.no_faults, "cut link"),
+    Mutant(fitness.judge_by_the_last_sync, "kvorum 0.5.0", profiles.no_faults, "stuttering disk"),
     # Reads
     Mutant(agreement.read_without_a_round, "etcd#741, Consul#54", profiles.lingering_leaders),
     Mutant(agreement.read_before_an_own_commit, "etcd#7331", profiles.slow_first_commits),

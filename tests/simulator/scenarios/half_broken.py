@@ -25,7 +25,7 @@ from tests.simulator.simulation import Report, report_on
 from tests.simulator.world.client_links import USER
 from tests.simulator.world.scheduler import SECOND
 
-FAULTS = ("cut link", "one-way cut", "slow disk", "hung disk", "slow disks")
+FAULTS = ("cut link", "one-way cut", "slow disk", "hung disk", "slow disks", "stuttering disk")
 
 RECOVERY, DURATION, LOCK_TTL = 5, 22, 10
 """The fault outlasts the validity of accounts, and two waits for the preferred leader."""
@@ -64,6 +64,7 @@ class HalfBroken:
         self._cluster, options = setup.cluster, setup.simulation.options
         self._unit = options.config.election_ticks_max * options.config.tick_ms / 1000
         self._keys = [_key_in(number, options.partitions) for number in range(options.partitions)]
+        self._is_repaired = False
 
     def run(self) -> None:
         """Run the scenario. Raise an exception on any failure."""
@@ -107,13 +108,23 @@ class HalfBroken:
             cluster.network.cut(victim.number, other.number)
         elif self._fault == "hung disk":
             victim.stick_disk(3600 * SECOND)
+        elif self._fault == "stuttering disk":
+            self._stutter(victim)
         else:
             delay = int(choice((0.6, 2, 4)) * self._unit * SECOND)
             for node in cluster.nodes if self._fault == "slow disks" else [victim]:
                 node.sync_delay = delay
         cluster.links_changed()
 
+    def _stutter(self, node) -> None:
+        """Stall the disk of `node` for nine tenths of every election timeout."""
+        if not self._is_repaired:
+            period = int(self._unit * SECOND)
+            node.stick_disk(period * 9 // 10)
+            node.later(period, lambda: self._stutter(node))
+
     def _repair(self) -> None:
+        self._is_repaired = True
         self._cluster.network.heal()
         self._cluster.links_changed()
         for node in self._cluster.nodes:

@@ -1,6 +1,7 @@
 """Scripted faults of disks, in simulated time."""
 
 import asyncio
+import itertools
 
 import pytest
 
@@ -78,3 +79,34 @@ def test_fitness_reports_wait_for_their_feature_level(level, links):
     with quiet_cluster(nodes=3, config=Config(initial_level=level)) as setup:
         run_for(setup, 3)
         assert [len(node.manager.fitness.own.links) for node in setup.cluster.nodes] == [links] * 3
+
+
+def test_node_that_stalls_every_twelve_seconds_stops_getting_leadership_back():
+    with quiet_cluster(nodes=3, partitions=3, replicas=3, config=Config()) as setup:
+        run_for(setup, 15)
+        node = leader_of(setup)
+
+        def terms():
+            return [replica.consensus.term for replica in node.manager.replicas.values()]
+
+        async def program(process):
+            async with process.client(timeout=40) as kv:
+
+                async def write():
+                    for number in itertools.count():
+                        await kv.put(f"key {number % 10}", "")
+                        await asyncio.sleep(0.25)
+
+                writer = asyncio.create_task(write())
+                seen = []
+                for _ in range(6):
+                    seen.append(terms())
+                    node.stick_disk(2 * SECOND)
+                    await asyncio.sleep(12)
+                writer.cancel()
+                assert seen[0] != seen[1] != seen[2]
+                assert seen[4] == seen[5] == terms()
+
+        setup.enter(program).start()
+        run_for(setup, 6 * 12 + 64 + 10)  # the stalls, the probation and the usual wait
+        assert any(replica.is_leader for replica in node.manager.replicas.values())
