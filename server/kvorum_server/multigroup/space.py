@@ -15,6 +15,7 @@ A node over its quota differs from a node with a full disk in two ways:
 """
 
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Mapping
 
 from kvorum_server.config import MIB, Config
@@ -47,6 +48,9 @@ UNDO_END_PERCENT = 80
 SHARE_MS = 250
 """The minimum interval between two divisions of the undo budget."""
 
+SHORTAGE_MS = 10_000
+"""How long space must stay short before that discards history, which cannot be brought back."""
+
 
 class DiskSpace:
     """Measures the space of one node, and deletes the compacted history of its `replicas`."""
@@ -70,6 +74,9 @@ class DiskSpace:
         self._is_clean = True
         self._last_group: GroupId = 0
         self._next_flush_at = self._next_share_at = 0
+        self._spare_readings: deque[tuple[int, int]] = deque()
+        """The times and the spare bytes of the last ``SHORTAGE_MS``."""
+        self._full_since: dict[GroupId, int] = {}
 
     @property
     def is_over_quota(self) -> bool:
@@ -92,11 +99,15 @@ class DiskSpace:
         )
         if now >= self._next_share_at:
             self._next_share_at = now + SHARE_MS
-            self._share_undo_budget(self._undo_budget(tick.volume_bytes))
+            self._share_undo_budget(now, self._undo_budget(now, tick.volume_bytes))
         return self.status
 
-    def _undo_budget(self, volume_bytes: int) -> int:
-        spare_bytes = self.status.free_bytes - self.status.resume_bytes
+    def _undo_budget(self, now: int, volume_bytes: int) -> int:
+        readings = self._spare_readings
+        readings.append((now, self.status.free_bytes - self.status.resume_bytes))
+        while readings[0][0] < now - SHORTAGE_MS:
+            readings.popleft()
+        spare_bytes = max(spare for _, spare in readings)
         limits = [self._config.undo_bytes_max, spare_bytes // 2]
         if volume_bytes:
             limits.append(volume_bytes * UNDO_VOLUME_PERCENT // 100)
@@ -105,7 +116,7 @@ class DiskSpace:
             limits.append(quota * UNDO_END_PERCENT // 100 - self.engine.data_size().file_bytes)
         return max(0, min(limits))
 
-    def _share_undo_budget(self, budget_bytes: int) -> None:
+    def _share_undo_budget(self, now: int, budget_bytes: int) -> None:
         """Give each partition an equal share, plus a share of what smaller histories leave."""
         histories = [
             (replica.machine.undo_history, replica)
@@ -113,8 +124,14 @@ class DiskSpace:
             if isinstance(replica.machine, KvMachine) and not replica.consensus.rebuilding
         ]
         share = fair_share(budget_bytes, [history.size_bytes() for history, _ in histories])
+        self._full_since = {
+            replica.group: self._full_since.get(replica.group, now)
+            for _, replica in histories
+            if replica.quorum_is_full()
+        }
         for history, replica in histories:
-            history.budget_bytes = 0 if replica.quorum_is_full() else share
+            stays_full = now - self._full_since.get(replica.group, now) >= SHORTAGE_MS
+            history.budget_bytes = 0 if stays_full else share
 
     def _check_quota(self, now: int) -> str | None:
         quota = self._config.storage_quota_bytes

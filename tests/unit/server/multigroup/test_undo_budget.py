@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvorum_server.multigroup.space import SHORTAGE_MS
 from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put
 
 SHORT = replace(CONFIG, history_revisions_max=2, initial_level=7)
@@ -26,7 +27,19 @@ def test_history_shrinks_with_the_disk(disk):
     machine = alone(SHORT)
     assert write(machine, [b"a"] * 30) >= 30
     vars(machine).update(disk)
+    machine.tick(SHORTAGE_MS // SHORT.tick_ms)
     assert write(machine, [b"a"]) == 10
+
+
+def test_brief_shortage_of_space_keeps_the_history():
+    machine = alone(SHORT)
+    retained = write(machine, [b"a"] * 30)
+    free_bytes = machine.free_bytes
+    machine.free_bytes = 0
+    machine.tick(SHORTAGE_MS // SHORT.tick_ms // 2)
+    machine.free_bytes = free_bytes
+    machine.tick(11)
+    assert write(machine, [b"a"]) == retained + 1
 
 
 def test_history_uses_a_tenth_of_the_quota_and_yields_to_keys():
