@@ -26,6 +26,7 @@ from collections.abc import (
     Sequence,
 )
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeVar
 
@@ -76,6 +77,8 @@ class BackupFile(Protocol):
         ...
 
 
+RESTARTS_MAX = 2
+
 PAUSE_SECONDS = 0.05
 """The seconds to wait before a backup tries again to find its source nodes or to open snapshots on
 them.
@@ -121,7 +124,8 @@ class BackupMethods(KeyValue):
 
         The backup contains every write that was acknowledged before the call. With several
         partitions, writers wait for a few milliseconds while it starts. After an error, a path is
-        unchanged; an open file is unusable, and reading it reports that.
+        unchanged; an open file is unusable, and reading it reports that. Without `source`, a backup
+        to a path or a seekable file starts again on another node if its node fails.
 
         Args:
             file: A path, or a file opened for binary writing. A path is created or replaced when
@@ -155,8 +159,9 @@ class BackupMethods(KeyValue):
             assert summary.size_bytes == len(file.getvalue())
         """
         async with _writing(file) as opened:
-            backup = _Backup(self._caller, opened, source, without, progress, timeout)
-            summary = await backup.run()
+            backup, summary = await _run_with_restarts(
+                partial(_Backup, self._caller, opened, source, without, progress, timeout), opened
+            )
         if store is not None:
             await in_daemon_thread(store)
         await backup.confirm()
@@ -173,6 +178,30 @@ async def saving_backup(
     backup = _Backup(caller, file, "", (), progress, None, with_remaining=True)
     yield await backup.run()
     await backup.confirm()
+
+
+async def _run_with_restarts(
+    new_backup: Callable[[], "_Backup"], file: BackupFile
+) -> tuple["_Backup", BackupSummary]:
+    """Run a backup to `file`, and start it again if its node fails in the middle.
+
+    A node that meets corrupt data stops, and another one takes over its groups.
+    """
+    # A compressing wrapper claims to be seekable, but cannot seek backwards.
+    plain = io.FileIO | io.BufferedWriter | io.BufferedRandom | io.BytesIO
+    if isinstance(file, plain) and file.seekable():
+        start = file.tell()
+        for _ in range(RESTARTS_MAX):
+            backup = new_backup()
+            try:
+                return backup, await backup.run()
+            except Unavailable:
+                if not backup.may_restart:
+                    raise
+            file.seek(start)
+            file.truncate()
+    backup = new_backup()
+    return backup, await backup.run()
 
 
 @contextlib.asynccontextmanager
@@ -236,6 +265,8 @@ class _Backup:
         self._revisions: list[tuple[int, int]] = []
         self._items = 0
         self._unconfirmed: list[_Opened] = []
+        self.may_restart = False
+        """Whether the copy has begun, and other nodes could serve it."""
 
     async def run(self) -> BackupSummary:
         """Write a snapshot of every partition to the backup file, then the checksum, and return a
@@ -466,6 +497,7 @@ class _Backup:
         header.omitted.groups.extend(sorted(self._without))
         self._cluster_id = header.cluster_id
         self._writer.begin(header)
+        self.may_restart = not self._source and len(self._caller.dispatcher.addresses()) > 1
 
     def _write_chunk(self, chunk: BackupChunk, endpoint: str) -> None:
         """Append `chunk`, a batch of encoded keys or leases, to the backup file. Raise
