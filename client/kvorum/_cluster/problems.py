@@ -96,13 +96,14 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
             print("do not restart a node now:", tolerance.text)
     """
     unavailable, spares = _missing_partitions(cluster), []
+    stateless = _groups_without_state(cluster)
     stalled = {
         node.name
         for node in cluster.nodes
         if any(alarm.startswith(("disk hangs", "disk slow")) for alarm in node.alarms)
     }
     for group, state, leader in _voters(cluster):
-        if leader is None:
+        if leader is None or group in stateless:
             unavailable.append(group)
             continue
         spares.append(max(0, len(set(state.alive) - stalled) - state.needed))
@@ -204,7 +205,19 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
     """
     leaderless: dict[Voters, list[int]] = defaultdict(list)
     fragile: dict[Voters, list[int]] = defaultdict(list)
+    stateless = _groups_without_state(cluster)
+    if stateless:
+        yield Problem(
+            "critical",
+            f"every responding replica of {_partitions(stateless)} has quarantined its state; "
+            "reads and writes are unavailable",
+            "start any missing node, and restart the others, which takes back the states that are "
+            "readable; if that fails, stop all nodes and run 'kvorum-server recover --data DIR "
+            "--force-new-cluster --also OTHER_DIR'",
+        )
     for group, state, leader in _voters(cluster):
+        if group in stateless:
+            continue
         if leader is None:
             leaderless[state].append(group)
         elif len(state.alive) <= state.needed and state.alive != state.names:
@@ -226,6 +239,12 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
             f"only {_listed(state.alive)} of {len(state.names)} voters respond",
             f"restart {_listed(missing, 'or')}{', or replace it' if can_replace else ''}",
         )
+
+
+def _groups_without_state(cluster: ClusterStatus) -> list[int]:
+    """Return the groups in which no responding replica could send a snapshot to the others."""
+    groups = _replicas(cluster.nodes).items()
+    return sorted(group for group, replicas in groups if all(one.rebuilding for one in replicas))
 
 
 def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:

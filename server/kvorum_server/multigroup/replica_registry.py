@@ -86,7 +86,7 @@ class ReplicaRegistry:
         self._node_using = node_using
         self._is_reachable = is_reachable
         self._last_transfer = recovered.boot << 32
-        self._unwritten: list[Record] = []
+        self._unwritten: list[Record] = list(recovered.unwritten)
         """Records that are waiting to be appended to the write-ahead log. They are created at
         startup, and note that a replica has lost its state machine data and must rebuild it.
         """

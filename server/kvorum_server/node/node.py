@@ -195,7 +195,7 @@ class Node:
         opened, engine, manager = open_directory(
             self.config,
             may_join=bool(configured_peer_addresses(self.config) or self.config.discovery_srv),
-            moved=self._state_moved,
+            found=self._log_state_damage,
         )
         resources.callback(opened.close)
         resources.callback(self._close_engine, engine)
@@ -221,8 +221,11 @@ class Node:
             if not self._stopped.done() or self._stopped.exception() is None:
                 raise
 
-    def _state_moved(self, damage: StorageError, place: Path) -> None:
-        self._log.error("state damaged", reason=str(damage), quarantine=str(place))
+    def _log_state_damage(self, damage: StorageError, quarantine: Path | None) -> None:
+        if quarantine is None:
+            self._log.warning("state intact", earlier_error=str(damage))
+        else:
+            self._log.error("state damaged", reason=str(damage), quarantine=str(quarantine))
 
     async def _serve(self, resources: contextlib.ExitStack) -> Server:
         """Start the listeners and the tick timer."""

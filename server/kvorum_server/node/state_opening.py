@@ -11,11 +11,11 @@ votes, but does not lead or serve requests, and its status shows an alarm.
 
 The database is corrupt if its files or rows cannot be read, if rows contradict each other, or if it
 lacks changes that the log records as flushed. A full disk or a permission error is not corruption.
-A running node that detects corruption writes a marker file and stops. The marker makes the next
-start replace the database.
+A running node that detects corruption writes a marker file and stops. A read can fail only once, so
+the next start reads the whole database before it replaces it.
 
 A group cannot be rebuilt if its log was compacted and it has no other voter. In that case the
-database is not replaced, and the error asks the operator to restore a backup.
+database is not replaced, and the error asks the operator to restore a backup or to salvage it.
 """
 
 import contextlib
@@ -28,9 +28,11 @@ from kvorum_server.config import Config
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.storage.data_directory import (
     STATE_DIRECTORY,
+    UNCONFIRMED_FILE,
     OpenLog,
     check_owner,
     check_state_not_empty,
+    dismiss_corruption,
     make_state_directory,
     mark_state_corrupt,
     open_log,
@@ -38,40 +40,50 @@ from kvorum_server.storage.data_directory import (
     record_owner,
     recorded_corruption,
     replace_log,
+    state_quarantines,
 )
 from kvorum_server.storage.errors import (
     DirectoryUnusable,
     DiskTooFull,
+    EarlierDamage,
     EngineDamage,
     StateBeyondRepair,
     StateDamaged,
     StorageError,
     WalDamage,
 )
-from kvorum_server.storage.lost_state import irreplaceable, without_states
+from kvorum_server.storage.lost_state import (
+    awaiting_snapshot,
+    irreplaceable,
+    is_readable,
+    stored_meta,
+    take_back,
+    without_states,
+)
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.rows import DamagedRows
+from kvorum_server.storage.rows import DamagedRows, MetaRow
+from kvorum_server.storage.state_files import cut_torn_tail, mirrored, mirrored_without_torn_tail
+
+DamageFound = Callable[[StorageError, Path | None], None]
+"""Receives an error of the state and its quarantine directory, or None if the state was kept."""
 
 
 def is_state_damage(error: Exception) -> bool:
     """Return whether `error` means that the RocksDB state is corrupt while the log is intact."""
     if isinstance(error, EngineDamage):
         return error.is_corruption
-    return isinstance(error, StateDamaged | DamagedRows)
+    return isinstance(error, StateDamaged | DamagedRows | EarlierDamage)
 
 
 def open_directory(
-    config: Config, *, may_join: bool, moved: Callable[[StorageError, Path], None]
+    config: Config, *, may_join: bool, found: DamageFound
 ) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
     """Open a node's data directory, and return its write-ahead log, storage engine and
     ReplicaManager. Raise StorageError on failure.
 
     `may_join` means that the node knows other nodes through which it can rejoin the cluster. In
     that case, a corrupt log is set aside and the node starts without data.
-
-    `moved` is a callback that is called if a corrupt database is moved to a quarantine directory.
-    Its arguments are the error and the path of that directory.
     """
     opened = open_log(
         config.data,
@@ -80,31 +92,31 @@ def open_directory(
         may_join=may_join,
     )
     try:
-        return opened, *_open_with_reserve(config, opened, moved)
+        return opened, *_open_with_reserve(config, opened, found)
     except WalDamage as damage:
         if not may_join:
             opened.close()
             raise
-        found = damage
+        log_damage = damage
     except BaseException:
         opened.close()
         raise
     opened = replace_log(
         opened,
         config.data,
-        found,
+        log_damage,
         segment_bytes=config.segment_bytes,
         new_identity=_new_identity,
     )
     try:
-        return opened, *open_state(config, opened.recovered, moved)
+        return opened, *open_state(config, opened.recovered, found)
     except BaseException:
         opened.close()
         raise
 
 
 def _open_with_reserve(
-    config: Config, opened: OpenLog, moved: Callable[[StorageError, Path], None]
+    config: Config, opened: OpenLog, found: DamageFound
 ) -> tuple[RocksEngine, ReplicaManager]:
     """Open the node's RocksDB database and load its replicas.
 
@@ -112,11 +124,11 @@ def _open_with_reserve(
     write-ahead log file that was preallocated but is still unused.
     """
     try:
-        return open_state(config, opened.recovered, moved)
+        return open_state(config, opened.recovered, found)
     except DiskTooFull:
         if not opened.log.release_spare():
             raise
-    return open_state(config, opened.recovered, moved)
+    return open_state(config, opened.recovered, found)
 
 
 def _new_identity() -> int:
@@ -124,14 +136,13 @@ def _new_identity() -> int:
 
 
 def open_state(
-    config: Config, recovered: Recovered, moved: Callable[[StorageError, Path], None]
+    config: Config, recovered: Recovered, found: DamageFound
 ) -> tuple[RocksEngine, ReplicaManager]:
     """Open the node's RocksDB database and load its replicas. Return the database and the manager
     of the replicas.
 
     If the database is corrupt but can be rebuilt, it is moved to a quarantine directory and
-    replaced with an empty one. The callback `moved` is then called with the error and the path of
-    that directory.
+    replaced with an empty one.
 
     Raise WalDamage if the database has applied entries that are missing from the write-ahead log.
     Raise another StorageError if the database cannot be opened.
@@ -140,27 +151,56 @@ def open_state(
     if any(not replica.state_lost for replica in recovered.replicas.values()):
         check_state_not_empty(config.data)
     try:
-        noted = recorded_corruption(config.data)
-        if noted:
-            directory = str(config.data / STATE_DIRECTORY)
-            raise EngineDamage(
-                "use",
-                directory,
-                f"this RocksDB database was found damaged in an earlier run: {noted}",
-            )
-        return _open(config, recovered)
-    except StorageError as damage:
-        if not is_state_damage(damage):
+        return _open_unless_marked(config, recovered)
+    except StorageError as error:
+        if not is_state_damage(error):
             raise
-        group = irreplaceable(recovered.replicas)
-        if group is not None:
+        damage = error
+    state = config.data / STATE_DIRECTORY
+    group = irreplaceable(recovered.replicas)
+    # If errors recur although the check passes, new files from the peers are the better remedy.
+    is_recurring = group is None and (state / UNCONFIRMED_FILE).exists()
+    try:
+        if not is_recurring and _is_intact(config.data, recovered, damage):
+            cut_torn_tail(state)
+            dismiss_corruption(state)
+            found(damage, None)
+        elif group is not None:
             raise StateBeyondRepair(damage, group) from damage
-        try:
-            place = quarantine_state(config.data, damage)
-        except OSError as error:
-            raise DirectoryUnusable(str(config.data), error.strerror or str(error)) from error
-        moved(damage, place)
-    return _open(config, without_states(recovered))
+        else:
+            found(damage, quarantine_state(config.data, damage))
+            return _open(config, without_states(recovered), quarantines=[])
+    except OSError as error:
+        raise DirectoryUnusable(str(config.data), error.strerror or str(error)) from error
+    return _open_unless_marked(config, recovered)
+
+
+def _open_unless_marked(config: Config, recovered: Recovered) -> tuple[RocksEngine, ReplicaManager]:
+    if noted := recorded_corruption(config.data / STATE_DIRECTORY):
+        raise EarlierDamage(noted)
+    # A state whose rows were found to contradict each other is readable, but wrong.
+    quarantines = [
+        quarantine
+        for quarantine in state_quarantines(config.data)
+        if EngineDamage.is_message(recorded_corruption(quarantine))
+    ]
+    return _open(config, recovered, quarantines)
+
+
+def _is_intact(data: Path, recovered: Recovered, damage: StorageError) -> bool:
+    """Return whether `damage` was a failed read, and the state now proves complete and readable."""
+    if not EngineDamage.is_message(str(damage)):
+        return False
+    try:
+        with mirrored_without_torn_tail(data / STATE_DIRECTORY, data) as engine:
+            for replica in recovered.replicas.values():
+                meta = stored_meta(engine, replica.space) or MetaRow()
+                applied_min = max(replica.checkpoint_index, replica.log_start[0])
+                if meta.index < applied_min and not replica.state_lost:
+                    return False
+            return all(is_readable(engine, space) for space in engine.spaces())
+    except EngineDamage:
+        return False
 
 
 def record_corruption(config: Config, error: StorageError) -> None:
@@ -173,15 +213,25 @@ def record_corruption(config: Config, error: StorageError) -> None:
             mark_state_corrupt(config.data, error)
 
 
-def _open(config: Config, recovered: Recovered) -> tuple[RocksEngine, ReplicaManager]:
+def _open(
+    config: Config, recovered: Recovered, quarantines: list[Path]
+) -> tuple[RocksEngine, ReplicaManager]:
     make_state_directory(config.data, recovered.identity)
     engine = RocksEngine(config.data / STATE_DIRECTORY, config)
     record_owner(config.data, recovered.identity)
     try:
+        for quarantine in quarantines:
+            if awaiting_snapshot(recovered):
+                with (
+                    contextlib.suppress(EngineDamage, OSError),
+                    mirrored(quarantine, config.data) as old,
+                ):
+                    recovered = take_back(old, engine, recovered)
         manager = ReplicaManager(
             config=config, engine=engine, recovered=recovered, randomness=random.SystemRandom()
         )
     except StorageError:
-        engine.close()
+        with contextlib.suppress(EngineDamage):  # the first error is the one to report
+            engine.close()
         raise
     return engine, manager

@@ -4,10 +4,12 @@ After a majority is lost permanently, the cluster cannot commit or elect, becaus
 know what the other nodes acknowledged. This tool makes the survivor the only voter of every group
 by appending a configuration entry in a new term. On its next start, the node elects itself and
 commits its whole log. Writes that only the lost nodes had are lost. The data of several survivors
-cannot be merged; choose the one with the most data.
+cannot be merged; choose the one with the most data. A survivor's corrupt state is salvaged first
+(see ``salvage.py``).
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -28,18 +30,15 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.levels import FEATURE_LEVEL, INITIAL_LEVEL
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
+from kvorum_server.offline.replay import catalog_of, partition_of
+from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import state_of, verify
-from kvorum_server.placement.bootstrap import with_cluster_settings
-from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import (
     ClusterRecovered,
     EntriesAppended,
@@ -83,10 +82,18 @@ class SurvivorState:
     """
     revision: int
     """The highest revision among the partitions that this node has a replica of."""
+    unreadable: Sequence[str]
+    """One line for each part of the state that the salvage could not read."""
 
 
 def force_new_cluster(
-    data: Path, confirm: Callable[[str], str], new_cluster_id: bytes, revision: int
+    data: Path,
+    confirm: Callable[[str], str],
+    new_cluster_id: bytes,
+    revision: int,
+    *,
+    donors: Sequence[Path] = (),
+    may_lose_rows: bool = False,
 ) -> str:
     """Turn the stopped node in the data directory `data` into the only member of a new cluster.
     Return instructions for the operator.
@@ -96,17 +103,14 @@ def force_new_cluster(
     `confirm` is called with a warning about data loss, and returns what the operator typed. The
     operator must type the old cluster id to proceed.
 
+    `donors` are the data directories of other nodes, from which unreadable rows are copied. Rows
+    that no directory can supply are given up only with `may_lose_rows`.
+
     Raise ToolError if the operator does not confirm or the directory is unsuitable, or StorageError
     if the storage fails.
     """
     report = verify(data, lambda what, done, count: None)
-    if not report.is_clean:
-        raise ToolError(
-            f"{data} is damaged ({report.findings.kept[0].line()}): choose another surviving "
-            "node of the old cluster and run this command on its data directory, or "
-            "restore a backup; 'kvorum-server verify' lists the damage"
-        )
-    with stopped_node(data) as (disk, check):
+    with stopped_node(data) as (disk, check), ExitStack() as stack:
         state = check.reading.state
         if state.bootstrap is None:
             raise ToolError(
@@ -114,14 +118,27 @@ def force_new_cluster(
                 "start it normally"
             )
         old = Bootstrap.FromString(state.bootstrap)
-        survivor_state = _inspect_survivor(data, old, check)
+        salvage = None
+        if report.is_clean and not any(replica.state_lost for replica in check.replicas.values()):
+            engine = stack.enter_context(state_of(data))
+        else:
+            salvage = stack.enter_context(salvaged(data, check, old, donors))
+            engine = salvage.engine
+        losses = salvage.losses if salvage else []
+        if losses and not may_lose_rows:
+            raise ToolError(
+                f"some data is unreadable: {'; '.join(losses)}; nothing was changed; name other "
+                "nodes' directories with --also, restore a backup, or pass --accept-loss"
+            )
+        survivor_state = _inspect_survivor(engine, old, check, losses)
         confirmation = confirm(warning_text(old, survivor_state))
         if confirmation.strip() != old.cluster_id.hex():
             raise ToolError(
                 f"the confirmation {confirmation.strip()!r} is not the id of the cluster; "
                 "nothing was changed"
             )
-        records = _replacement_records(survivor_state.recreated, check)
+        records = salvage.install(disk) if salvage else []
+        records += _replacement_records(survivor_state.recreated, check)
         # The clock may be behind the one used by an earlier recovery.
         revision = revision_after(survivor_state.revision, revision)
         replicas = {**survivor_state.held, **survivor_state.recreated}
@@ -138,52 +155,49 @@ def force_new_cluster(
 # --- Inspecting the survivor ---
 
 
-def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
-    """Read the data directory `data` of a node that has survived the loss of its cluster's quorum.
-    Raise ToolError if a new cluster cannot be created from that data.
-    """
-    lost = [group for group, replica in check.replicas.items() if replica.state_lost]
-    if lost:
-        raise ToolError(
-            f"the state of group {lost[0]} is lost on this node, so the cluster cannot be "
-            "recovered from it: choose another surviving node, or restore a backup"
-        )
+def _inspect_survivor(
+    engine: Engine, old: Bootstrap, check: LogCheck, unreadable: Sequence[str]
+) -> SurvivorState:
+    """Read the survivor's state and log. Raise ToolError if they cannot start a new cluster."""
     held = {g: replica for g, replica in sorted(check.replicas.items()) if _has_joined(replica)}
     if CATALOG_GROUP not in held:
         raise ToolError(
             "this node has no copy of the cluster's membership data, so the cluster cannot be "
             "recovered from it; choose another surviving node"
         )
-    with state_of(data) as engine:
-        machine = catalog_of(engine, old, held[CATALOG_GROUP])
-        members, level = machine.roster.members, machine.level
-        survivor = members.pop(check.reading.state.identity, None)
-        if survivor is None:
-            raise ToolError(
-                "this node is not listed in its own copy of the cluster membership, so the cluster "
-                "cannot be recovered from it; choose another surviving node"
-            )
-        missing = [group for group in range(1, old.partitions + 1) if group not in held]
-        first_space = 1 + max([*engine.spaces(), *(one.space for one in check.replicas.values())])
-        partitions = _partitions(engine, old, held)
-        transactions = {group: _open_transactions(one) for group, one in partitions.items()}
-        recreated = {
-            group: _empty_replica(
-                group,
-                check,
-                survivor.identity,
-                space,
-                write_quorum=old.write_quorum,
-                stamp=_time_after_pending_deadlines(group, transactions),
-            )
-            for space, group in enumerate(missing, first_space)
-        }
+    machine = catalog_of(engine, old, held[CATALOG_GROUP])
+    members, level = machine.roster.members, machine.level
+    survivor = members.pop(check.reading.state.identity, None)
+    if survivor is None:
+        raise ToolError(
+            "this node is not listed in its own copy of the cluster membership, so the cluster "
+            "cannot be recovered from it; choose another surviving node"
+        )
+    missing = [group for group in range(1, old.partitions + 1) if group not in held]
+    first_space = 1 + max([*engine.spaces(), *(one.space for one in check.replicas.values())])
+    partitions = {
+        group: partition_of(engine, old, replica)
+        for group, replica in held.items()
+        if group != CATALOG_GROUP
+    }
+    transactions = {group: _open_transactions(one) for group, one in partitions.items()}
+    recreated = {
+        group: _empty_replica(
+            group,
+            check,
+            survivor.identity,
+            space,
+            write_quorum=old.write_quorum,
+            stamp=_time_after_pending_deadlines(group, transactions),
+        )
+        for space, group in enumerate(missing, first_space)
+    }
     survivor.learner, survivor.leaving_since = False, 0
     survivor.supported_level = FEATURE_LEVEL
     others = [member.name for member in members.values()]
     torn = list(_torn_transactions(transactions, missing))
     revision = max((one.status().revision for one in partitions.values()), default=0)
-    return SurvivorState(survivor, others, level, held, recreated, torn, revision)
+    return SurvivorState(survivor, others, level, held, recreated, torn, revision, unreadable)
 
 
 def _has_joined(replica: RecoveredReplica) -> bool:
@@ -192,52 +206,6 @@ def _has_joined(replica: RecoveredReplica) -> bool:
     """
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
-
-
-def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
-    """Apply to `machine` all log entries of `replica` that it has not applied yet. This includes
-    uncommitted entries, because forcing a new cluster commits them.
-
-    The changes stay in memory; the data on disk is not modified.
-    """
-    for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
-        if entry.index in replica.skipped:
-            entry = replace(entry, kind=EntryKind.NO_OP, payload=b"")
-        machine.apply(entry)
-
-
-def catalog_of(engine: Engine, old: Bootstrap, replica: RecoveredReplica) -> CatalogMachine:
-    """Return the up-to-date state machine of the cluster's metadata (members, replica assignments
-    and accounts).
-
-    `replica` is this node's replica of the metadata group. Its state is loaded from `engine`, and
-    its unapplied log entries are then applied in memory.
-    """
-    machine = CatalogMachine(
-        space=replica.space, overlay=Overlay(engine), config=Config(), bootstrap=old
-    )
-    _apply_log(machine, replica)
-    return machine
-
-
-def _partitions(
-    engine: Engine, old: Bootstrap, held: Mapping[GroupId, RecoveredReplica]
-) -> dict[GroupId, KvMachine]:
-    """Return the state machine of each data partition on this node, by group id. Each one is loaded
-    from `engine`, and then updated in memory with its unapplied log entries.
-
-    `held` maps group ids to the replicas that are stored on this node.
-    """
-    machines = {}
-    config = with_cluster_settings(Config(), old)
-    for group, replica in held.items():
-        if group == CATALOG_GROUP:
-            continue
-        machines[group] = KvMachine(
-            space=replica.space, overlay=Overlay(engine), config=config, group=group
-        )
-        _apply_log(machines[group], replica)
-    return machines
 
 
 def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
@@ -490,6 +458,12 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
     torn = list(survivor_state.transactions[:TRANSACTIONS_SHOWN_MAX])
     if len(survivor_state.transactions) > len(torn):
         torn.append(f"and {len(survivor_state.transactions) - len(torn)} transactions more")
+    unreadable = [
+        "",
+        "UNREADABLE DATA IS LOST, and later log entries are applied as if it had never existed:",
+        *(f"  {line}" for line in survivor_state.unreadable),
+        "To copy it from other nodes, run this command again with --also DIRECTORY for each.",
+    ]
     upgrade = [
         "",
         f"The new cluster has feature level {FEATURE_LEVEL}: older releases cannot be part of it.",
@@ -512,6 +486,7 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
                 for group in survivor_state.recreated
             ),
             *(f"  {line}" for line in torn),
+            *(unreadable if survivor_state.unreadable else ()),
             *(upgrade if survivor_state.level < FEATURE_LEVEL else ()),
             "",
             f"NEVER START THE OTHER NODES AGAIN with their data ({other_names}): they would "

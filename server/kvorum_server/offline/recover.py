@@ -6,14 +6,14 @@ The command has two operations:
 - Create a new cluster from this node after most other nodes are permanently lost (see
   ``new_cluster.py``).
 
-Both operations reject a corrupt data directory, change nothing until all checks have passed, and
-use a single atomic write.
+Both operations reject a corrupt log, change nothing until all checks have passed, and take effect
+with a single atomic write.
 """
 
 import re
 import secrets
 import time
-from argparse import ArgumentTypeError
+from argparse import ArgumentTypeError, Namespace
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -58,6 +58,34 @@ def main(arguments: Sequence[str]) -> int:
     """Run ``kvorum-server recover``, which skips a log entry or creates a new cluster from one
     surviving node. Return 0 on success.
     """
+    given = _parse_arguments(arguments)
+    if given.skip_entry is not None:
+        skip_entry(given.data, given.skip_entry)
+        print(
+            f"entry {given.skip_entry.index} of group {given.skip_entry.group} will be skipped; "
+            "do the same on EVERY other node that has the group, then start them"
+        )
+        return 0
+
+    def confirm(warning: str) -> str:
+        print(warning)
+        return (
+            str(given.yes)
+            if given.yes is not None
+            else _prompt("Type the cluster id to continue: ")
+        )
+
+    cluster_id, revision = secrets.token_bytes(CLUSTER_ID_BYTES), time.time_ns() // 1000
+    # At the prompt, the operator reads what is lost before confirming.
+    may_lose_rows = given.accept_loss or given.yes is None
+    instructions = force_new_cluster(
+        given.data, confirm, cluster_id, revision, donors=given.also, may_lose_rows=may_lose_rows
+    )
+    print(instructions)
+    return 0
+
+
+def _parse_arguments(arguments: Sequence[str]) -> Namespace:
     options = ToolOptions(
         "recover",
         "Skip an entry that cannot be applied, or create a new cluster from one survivor.",
@@ -80,26 +108,23 @@ def main(arguments: Sequence[str]) -> int:
         metavar="CLUSTER_ID",
         help="Confirm --force-new-cluster with the old cluster id instead of at the prompt.",
     )
+    options.add_argument(
+        "--also",
+        type=path_of,
+        action="append",
+        default=[],
+        metavar="DIRECTORY",
+        help="Copy the rows that are unreadable in --data from this stopped node; repeatable.",
+    )
+    options.add_argument(
+        "--accept-loss",
+        action="store_true",
+        help="With --yes: give up the keys that are unreadable in every directory.",
+    )
     given = options.parse_args(arguments)
-    if given.skip_entry is not None:
-        skip_entry(given.data, given.skip_entry)
-        print(
-            f"entry {given.skip_entry.index} of group {given.skip_entry.group} will be skipped; "
-            "do the same on EVERY other node that has the group, then start them"
-        )
-        return 0
-
-    def confirm(warning: str) -> str:
-        print(warning)
-        return (
-            str(given.yes)
-            if given.yes is not None
-            else _prompt("Type the cluster id to continue: ")
-        )
-
-    cluster_id, revision = secrets.token_bytes(CLUSTER_ID_BYTES), time.time_ns() // 1000
-    print(force_new_cluster(given.data, confirm, cluster_id, revision))
-    return 0
+    if given.skip_entry is not None and (given.also or given.accept_loss):
+        options.error("--also and --accept-loss require --force-new-cluster")
+    return given
 
 
 def _prompt(prompt: str) -> str:

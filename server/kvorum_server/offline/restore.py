@@ -260,7 +260,8 @@ def _staging(data: Path) -> Iterator[Path]:
     crash leaves it under a name that no node uses.
     """
     staging = data.with_name(data.name + STAGING_SUFFIX)
-    make_durably(staging.parent)
+    if not staging.parent.exists():
+        make_durably(staging.parent)
     staging.mkdir()
     try:
         yield staging

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.tokens import RESCUE, make_token
 from kvorum_server.offline import ToolError, ToolOptions, path_of
-from kvorum_server.offline.new_cluster import catalog_of
+from kvorum_server.offline.replay import catalog_of
 from kvorum_server.offline.stopped_node import stopped_node
 from kvorum_server.offline.verify import state_of
 from kvorum_server.types import CATALOG_GROUP

@@ -7,9 +7,7 @@ appear corrupt.
 
 import argparse
 import re
-import shutil
 import sys
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -18,7 +16,7 @@ from google.protobuf import text_format
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import Config, ConfigError
+from kvorum_server.config import ConfigError
 from kvorum_server.offline import ToolOptions, path_of
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
 from kvorum_server.offline.report import DirectoryReport, Findings, GroupReport
@@ -36,7 +34,7 @@ from kvorum_server.storage.filedisk import ReadOnlyDisk
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.record import entry_checksum
 from kvorum_server.storage.recovery import RecoveredReplica
-from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.state_files import mirrored
 from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 
 BAR_CELLS = 30
@@ -45,11 +43,6 @@ Progress = Callable[[str, int, int], None]
 """A callback that receives a label, the amount done, and the total (0 if unknown)."""
 
 _FILE_AND_OFFSET = re.compile(r"(\d+\.sst) offset (\d+)")
-_COPIED = ("CURRENT", "rocksdict-config.json")
-"""The names of the database files that are copied, instead of linked, into the temporary directory
-in which ``verify`` opens the database. The RocksDB binding rewrites these files, and the originals
-must not change.
-"""
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -156,10 +149,7 @@ def state_of(data: Path) -> Iterator[Engine]:
     if not _has_state(data / STATE_DIRECTORY):
         yield MemoryEngine()
         return
-    with (
-        _shadow(data / STATE_DIRECTORY) as shadow,
-        closing(RocksEngine(shadow, Config(), read_only=True)) as engine,
-    ):
+    with mirrored(data / STATE_DIRECTORY) as engine:
         yield engine
 
 
@@ -232,7 +222,7 @@ def _check_state(data: Path, check: LogCheck, report: DirectoryReport, progress:
                     f"{replica.group} at entry {replica.checkpoint_index}",
                 )
         return
-    noted = recorded_corruption(data)
+    noted = recorded_corruption(directory)
     if noted:
         report.findings.add(f"{STATE_DIRECTORY}/{DAMAGE_FILE}", None, noted)
     try:
@@ -244,24 +234,6 @@ def _check_state(data: Path, check: LogCheck, report: DirectoryReport, progress:
 
 def _has_state(directory: Path) -> bool:
     return directory.is_dir() and any(directory.iterdir())
-
-
-@contextmanager
-def _shadow(directory: Path) -> Iterator[Path]:
-    """Yield a temporary mirror of the RocksDB database in `directory`, so that the database can be
-    opened without changing the original.
-
-    RocksDB and its binding create files even when opened read-only, and these must not go into the
-    data directory. The files named in ``_COPIED`` are copied, and the others are symbolic links.
-    """
-    with tempfile.TemporaryDirectory(prefix="kvorum-verify-") as name:
-        shadow = Path(name)
-        for file in directory.iterdir():
-            if file.name in _COPIED:
-                shutil.copyfile(file, shadow / file.name)
-            elif file.is_file():
-                (shadow / file.name).symlink_to(file.resolve())
-        yield shadow
 
 
 def _check_spaces(

@@ -38,6 +38,8 @@ from kvorum_server.types import NodeId
 LOG_DIRECTORY = "log"
 STATE_DIRECTORY = "state"
 DAMAGE_FILE = "damage.txt"
+UNCONFIRMED_FILE = "unconfirmed-damage.txt"
+"""An earlier DAMAGE_FILE, whose error did not recur when the node read its whole state."""
 IDENTITY_FILE = "identity.txt"
 ENGINE_FILE = "CURRENT"
 """A file that every RocksDB directory contains."""
@@ -48,6 +50,7 @@ checking whether RocksDB's directory is empty.
 
 _OWNER = re.compile(r"[0-9a-f]{16}")
 _QUARANTINE = re.compile(r"quarantine-([1-9][0-9]{0,8})")
+_STATE_QUARANTINE = re.compile(rf"quarantine-{STATE_DIRECTORY}-([1-9][0-9]{{0,8}})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -363,13 +366,26 @@ def mark_state_corrupt(data: Path, damage: StorageError) -> None:
     write_durably(data / STATE_DIRECTORY / DAMAGE_FILE, f"{damage}\n".encode())
 
 
-def recorded_corruption(data: Path) -> str:
-    """Return the error message that an earlier run saved when it found the RocksDB data corrupt.
-    Return an empty string if there is none.
-    """
-    path = data / STATE_DIRECTORY / DAMAGE_FILE
-    with _usable(path.parent):
+def recorded_corruption(state: Path) -> str:
+    """Return the error that an earlier run saved in the database directory `state`, or ""."""
+    path = state / DAMAGE_FILE
+    with _usable(state):
         return path.read_text("utf-8", errors="replace").strip() if path.exists() else ""
+
+
+def dismiss_corruption(state: Path) -> None:
+    """Keep the error that is saved in the directory `state` only as a hint. Raise OSError."""
+    if (state / DAMAGE_FILE).exists():
+        os.replace(state / DAMAGE_FILE, state / UNCONFIRMED_FILE)
+        sync_directory(state)
+
+
+def state_quarantines(data: Path) -> list[Path]:
+    """Return the directories that hold a quarantined database without a log, newest first."""
+    paths = [*data.glob("quarantine-*"), *(data / STATE_DIRECTORY).glob("quarantine-*")]
+    numbered = [(_STATE_QUARANTINE.fullmatch(path.name), path) for path in paths]
+    found = [(int(match[1]), path) for match, path in numbered if match]
+    return [path for _, path in sorted(found, reverse=True) if (path / ENGINE_FILE).exists()]
 
 
 def quarantine_state(data: Path, damage: StorageError) -> Path:

@@ -4,14 +4,19 @@ These are not bugs and are never retried: the node prints the message and stops.
 defined in ``disk.py`` instead, because a running node tolerates a full disk.
 """
 
+import re
+
 REMEDY = (
     "nothing was changed; start the node with --join and addresses of other members, or restore a "
     "backup; run `kvorum-server verify` for details"
 )
 
 
-CORRUPTION_SIGNS = ("Corruption", "No such file", "no format number", "was found damaged")
+CORRUPTION_SIGNS = ("Corruption", "No such file", "no format number")
 """Fragments of the RocksDB and engine messages that indicate corrupt or missing files."""
+
+UNREADABLE = re.compile(r"While (pread|reading).*(Input/output|I/O) error")
+"""Matches RocksDB's message for a sector that the disk cannot read (EIO)."""
 
 
 class StorageError(Exception):
@@ -143,12 +148,17 @@ class EngineDamage(StorageError):
 
     @property
     def is_corruption(self) -> bool:
-        """Whether this error means that stored data is corrupt or missing and must be replaced.
+        """Whether this error means that stored data is corrupt, unreadable or missing.
 
         It is False if the data is only inaccessible, for example because the disk is full.
         """
         reason = self.reason.replace(f"{self.directory}/", "")  # the path could match any pattern
-        return any(sign in reason for sign in CORRUPTION_SIGNS)
+        return any(sign in reason for sign in CORRUPTION_SIGNS) or bool(UNREADABLE.search(reason))
+
+    @staticmethod
+    def is_message(text: str) -> bool:
+        """Return whether `text` is the message of such an error, from this or an older release."""
+        return bool(re.match(r"cannot \w+ the state in ", text))
 
 
 class StateDamaged(StorageError):
@@ -165,6 +175,10 @@ class StateDamaged(StorageError):
         )
 
 
+class EarlierDamage(StorageError):
+    """An earlier run has recorded that the state is corrupt. The message is that record."""
+
+
 class StateBeyondRepair(StorageError):
     """A group's state machine data is corrupt and cannot be rebuilt. Its log has been truncated,
     and no other voter has a copy.
@@ -173,5 +187,6 @@ class StateBeyondRepair(StorageError):
     def __init__(self, damage: StorageError, group: int) -> None:
         super().__init__(
             f"{damage}; no other voter has the state of group {group}, so it cannot be rebuilt; "
-            "nothing was moved; restore a backup into an empty directory"
+            "nothing was moved; restore a backup into an empty directory, or salvage the readable "
+            "keys with `kvorum-server recover --force-new-cluster`"
         )

@@ -9,14 +9,23 @@ aside.
 The node's first write to the write-ahead log includes a ``StateLost`` record for each affected
 replica. If the node crashes while waiting for a snapshot, the replica is therefore still rebuilding
 after the restart, and never serves partial data.
+
+The old database is not given up until that snapshot arrives, because every replica may be waiting
+for one. Each later start takes back the states that it can read there (``take_back``), and
+``kvorum-server recover`` salvages the others.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
+from kvorum_server.storage.engine import SPACE_BYTES, Engine, RowSource, space_prefix
+from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.record import Record, StateLost, StateRebuilt
 from kvorum_server.storage.recovery import Recovered, RecoveredReplica
+from kvorum_server.storage.rows import DamagedRows, MetaRow
 from kvorum_server.types import Configuration, EntryKind, GroupId, HardState
+
+BATCH_BYTES = 1 << 20
 
 
 def without_states(recovered: Recovered) -> Recovered:
@@ -68,6 +77,88 @@ def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica,
     # committed entries are applied, so the commit index is at least that high.
     hard_state = HardState(hard.term, hard.vote, max(hard.commit, replica.checkpoint_index))
     return replace(replica, space=space, hard_state=hard_state), records
+
+
+def awaiting_snapshot(recovered: Recovered) -> list[RecoveredReplica]:
+    """Return the replicas that have lost their state and cannot rebuild it from their log."""
+    replicas = recovered.replicas.values()
+    return [replica for replica in replicas if replica.state_lost and not has_whole_log(replica)]
+
+
+def take_back(old: Engine, engine: Engine, recovered: Recovered) -> Recovered:
+    """Copy to `engine` each awaited state that is readable in the quarantined database `old`.
+
+    Return `recovered` with those replicas restored.
+    """
+    replicas = dict(recovered.replicas)
+    records = list(recovered.unwritten)
+    for replica in awaiting_snapshot(recovered):
+        meta = stored_meta(old, replica.space)
+        if meta is None or not is_in_log(meta, replica) or not is_readable(old, replica.space):
+            continue
+        store_rows(engine, replica.space, rows_of(old, replica.space))
+        replicas[replica.group] = replace(replica, checkpoint_index=meta.index, state_lost=False)
+        records.append(StateRebuilt(replica.group, replica.replica, replica.space, meta.index))
+    return replace(recovered, replicas=replicas, unwritten=tuple(records))
+
+
+def stored_meta(rows: RowSource, space: int) -> MetaRow | None:
+    """Return the meta row of `space`, or None if it is missing, unreadable or invalid."""
+    try:
+        row = rows.get(MetaRow.key(space))
+        return None if row is None else MetaRow.decode(space, row)
+    except (EngineDamage, DamagedRows):
+        return None
+
+
+def is_in_log(meta: MetaRow, replica: RecoveredReplica) -> bool:
+    """Return whether the log of `replica` can continue the state that `meta` describes."""
+    start, start_term = replica.log_start
+    if meta.index == start:
+        return (meta.term, meta.stamp) == (start_term, replica.log_start_stamp)
+    if not start < meta.index <= start + len(replica.entries):
+        return False
+    entry = replica.entries[meta.index - start - 1]
+    return (meta.term, meta.stamp) == (entry.term, entry.stamp)
+
+
+def rows_of(rows: RowSource, space: int) -> Iterable[tuple[bytes, bytes]]:
+    """Iterate over the rows of `space`."""
+    return rows.scan(space_prefix(space), space_prefix(space + 1))
+
+
+def is_readable(rows: RowSource, space: int) -> bool:
+    """Read every row of `space`, and return whether that succeeded."""
+    try:
+        for _ in rows_of(rows, space):
+            pass
+    except EngineDamage:
+        return False
+    return True
+
+
+def store_rows(engine: Engine, space: int, rows: Iterable[tuple[bytes, bytes]]) -> None:
+    """Durably replace the content of `space` with `rows`, which may come from any space."""
+    engine.drop(space)
+    prefix = space_prefix(space)
+    meta_key = MetaRow.key(space)
+    last: dict[bytes, bytes | None] = {}
+    batch: dict[bytes, bytes | None] = {}
+    size = 0
+    for old_key, row in rows:
+        key = prefix + old_key[SPACE_BYTES:]
+        # The meta row is written last, so that an interrupted copy is not mistaken for a state.
+        if key == meta_key:
+            last[key] = row
+            continue
+        batch[key] = row
+        size += len(key) + len(row)
+        if size >= BATCH_BYTES:
+            engine.write(batch)
+            batch = {}
+            size = 0
+    engine.write(batch | last)
+    engine.flush()
 
 
 def _other_voters(replica: RecoveredReplica) -> frozenset[int]:

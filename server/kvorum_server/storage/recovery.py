@@ -84,6 +84,8 @@ class Recovered:
     # The node sends `end` in its handshake with each peer. If a peer has seen a later position from
     # this node before, the data directory is an old copy, and the peer rejects the node.
     end: Position
+    unwritten: tuple[Record, ...] = ()
+    """Records that ``replicas`` already reflects, and with which the next write must start."""
 
 
 @dataclass(slots=True)

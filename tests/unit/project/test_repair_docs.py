@@ -32,8 +32,8 @@ SAMPLES: tuple[errors.StorageError, ...] = (
     PortInUse("cannot listen on 127.0.0.1:7400: the port is in use"),
 )
 
-NEVER_SHOWN = {errors.CorruptRecord}
-"""Errors that are always caught and reported as log corruption."""
+NEVER_SHOWN = {errors.CorruptRecord, errors.EarlierDamage}
+"""Errors that are always caught, and reported with the message of another."""
 
 
 def rows() -> list[re.Pattern[str]]:

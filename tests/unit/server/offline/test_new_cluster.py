@@ -283,11 +283,15 @@ def test_a_wrong_cluster_id_changes_nothing(tmp_path: Path) -> None:
     assert fingerprint(tmp_path) == before
 
 
+def test_lost_state_is_rebuilt_from_a_complete_log(tmp_path: Path) -> None:
+    survivor(tmp_path, LOG, more=[StateLost(GROUP, 2)])
+    recovered(tmp_path)
+    report = verify(tmp_path, lambda *_: None)
+    assert report.is_clean
+    assert not any(group.state_lost for group in report.groups)
+
+
 def test_corrupt_or_unbootstrapped_directory_is_rejected(tmp_path: Path) -> None:
-    lost = tmp_path / "lost"
-    survivor(lost, LOG, more=[StateLost(GROUP, 2)])
-    with pytest.raises(ToolError, match="the state of group 1 is lost on this node"):
-        recovered(lost)
     fresh = tmp_path / "fresh"
     DiskNode(fresh).stop()
     with pytest.raises(
@@ -300,7 +304,7 @@ def test_corrupt_or_unbootstrapped_directory_is_rejected(tmp_path: Path) -> None
     content = bytearray(path.read_bytes())
     content[200] ^= 1
     path.write_bytes(content)
-    with pytest.raises(ToolError, match=r"is damaged \(log/0+1\.wal at byte \d+: .*choose anoth"):
+    with pytest.raises(ToolError, match=r"is corrupt: log/0+1\.wal at byte \d+: .*use another"):
         recovered(damaged)
     with pytest.raises(ToolError, match=r"write-ahead log is corrupt: log/.*nothing was changed"):
         skip_entry(damaged, EntryName(GROUP, 1, 1))

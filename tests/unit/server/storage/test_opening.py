@@ -30,6 +30,8 @@ from tests.simulator.world.disk import SimulatedDisk
 from tests.unit.server.multigroup.manager_setup import bootstrap_record
 
 CORRUPTION = EngineDamage("read", "/data/state", "Corruption: block checksum mismatch")
+CONTRADICTION = DamagedRows(1, "no event row holds revision 7")
+BAD_SECTOR = "IO error: While pread offset 0 len 8192: s/000030.sst: Input/output error"
 
 
 class Directory:
@@ -53,7 +55,8 @@ class Directory:
         wal.close()
 
     def _record_quarantine(self, damage: StorageError, destination: Path) -> None:
-        self.moved.append(destination)
+        if destination is not None:
+            self.moved.append(destination)
 
     def open(self, recovered: Recovered | None = None) -> RocksEngine:
         """Reopen the state."""
@@ -76,6 +79,8 @@ class Directory:
         (EngineDamage("open", "s", "IO error: No such file or directory: 12.sst"), True),
         (EngineDamage("open", "s", "it has rows but no format number"), True),
         (EngineDamage("flush", "s", "IO error: No space left on device"), False),
+        (EngineDamage("read", "s", BAD_SECTOR), True),
+        (EngineDamage("flush", "s", "IO error: While fsync: s/9.sst: Input/output error"), False),
         (StateDamaged(1, 5, 9), True),
         (DamagedRows(1, "a meta row of 3 bytes"), True),
         (DiskFailure("cannot sync the write-ahead log", "Input/output error"), False),
@@ -89,21 +94,32 @@ def test_healthy_state_is_not_quarantined(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     directory.open().close()
     assert directory.moved == []
-    assert recorded_corruption(tmp_path) == ""
+    assert recorded_corruption(tmp_path / "state") == ""
 
 
 def test_corruption_found_at_runtime_is_quarantined_at_next_start(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
-    record_corruption(directory.config, CORRUPTION)
+    record_corruption(directory.config, CONTRADICTION)
     engine = directory.open()
     assert directory.moved == [tmp_path / "quarantine-state-1"]
     note = (tmp_path / "quarantine-state-1/damage.txt").read_text()
-    assert "an earlier run: cannot read the state in /data/state: Corruption" in note
+    assert note == f"{CONTRADICTION}\n"
     assert list(tmp_path.glob("quarantine-state-1/*.sst")), "the old files are kept"
     engine.close()
-    record_corruption(directory.config, CORRUPTION)
+    record_corruption(directory.config, CONTRADICTION)
     directory.open().close()
     assert directory.moved[1:] == [tmp_path / "quarantine-state-2"]
+
+
+def test_read_error_that_does_not_recur_keeps_the_state_once(tmp_path: Path) -> None:
+    directory = Directory(tmp_path)
+    record_corruption(directory.config, CORRUPTION)
+    directory.open().close()
+    assert directory.moved == []
+    assert recorded_corruption(tmp_path / "state") == ""
+    record_corruption(directory.config, CORRUPTION)
+    directory.open().close()
+    assert directory.moved == [tmp_path / "quarantine-state-1"]
 
 
 @pytest.mark.parametrize("found", [(), ("lost+found",)])
@@ -130,7 +146,7 @@ def test_a_crash_leaves_no_state_directory_that_is_empty(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     directory = Directory(tmp_path)
-    record_corruption(directory.config, CORRUPTION)
+    record_corruption(directory.config, CONTRADICTION)
 
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
@@ -156,12 +172,12 @@ def test_corrupt_state_on_separate_mount_is_quarantined_in_place(
 
     monkeypatch.setattr(os, "rename", mounted)
     for number in (1, 2):
-        record_corruption(directory.config, CORRUPTION)
+        record_corruption(directory.config, CONTRADICTION)
         directory.open().close()
         assert directory.moved[-1] == state / f"quarantine-state-{number}"
-        assert "Corruption" in (directory.moved[-1] / "damage.txt").read_text()
+        assert "no event row" in (directory.moved[-1] / "damage.txt").read_text()
         assert (directory.moved[-1] / "CURRENT").exists(), "the old files are kept"
-    assert recorded_corruption(tmp_path) == ""
+    assert recorded_corruption(tmp_path / "state") == ""
 
 
 def test_files_that_do_not_open_are_moved(tmp_path: Path) -> None:
@@ -204,7 +220,7 @@ def test_disk_failure_is_not_corruption(tmp_path: Path) -> None:
     record_corruption(
         directory.config, DiskFailure("cannot sync the write-ahead log", "Input/output error")
     )
-    assert recorded_corruption(tmp_path) == ""
+    assert recorded_corruption(tmp_path / "state") == ""
     running = directory.open()
     with pytest.raises(StorageError, match="in use"):
         directory.open()

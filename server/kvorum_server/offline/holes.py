@@ -1,0 +1,82 @@
+"""Reads around the corrupt blocks of a database.
+
+A *hole* is a range of row keys that cannot be scanned. It includes the rows of intact files in that
+range, because the corrupt block may hold newer versions of them or their deletions.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from kvorum_server.storage.engine import RowSource
+from kvorum_server.storage.errors import EngineDamage
+
+SEARCH_BYTES_MAX = 256
+"""By how much the end of a hole may be longer than its start. A longer end is rounded up."""
+
+
+class Hole(NamedTuple):
+    """The row keys from ``start`` up to, but without, ``end``."""
+
+    start: bytes
+    end: bytes
+
+
+def readable_rows(
+    rows: RowSource, start: bytes, end: bytes, holes: list[Hole]
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the readable rows in [start, end), and append the holes between them to `holes`."""
+    while start < end:
+        try:
+            for key, row in rows.scan(start, end):
+                yield key, row
+                start = key + b"\x00"
+            return
+        except EngineDamage:
+            resume = _end_of_hole(rows, start, end)
+        if holes and holes[-1].end == start:
+            holes[-1] = Hole(holes[-1].start, resume)
+        elif resume > start:
+            holes.append(Hole(start, resume))
+        start = resume
+
+
+def _end_of_hole(rows: RowSource, start: bytes, end: bytes) -> bytes:
+    """Return the lowest key from `start` at which a scan does not fail as it does at `start`.
+
+    The keys of a corrupt block are unknown, so this searches for the boundary byte by byte. An
+    error names its file and offset, which keeps the search from jumping to another corrupt block.
+    """
+    error = _error_at(rows, start, end)
+    if error is None:  # the read has failed only once
+        return start
+
+    def is_before_end(key: bytes) -> bool:
+        return key <= start or (key < end and _error_at(rows, key, end) == error)
+
+    prefix = b""
+    while is_before_end(prefix + b"\x00"):
+        if len(prefix) > len(start) + SEARCH_BYTES_MAX:
+            stem = prefix.rstrip(b"\xff")
+            return min(end, stem[:-1] + bytes([stem[-1] + 1]))
+        prefix = _longest_step(prefix, is_before_end)
+    return min(end, prefix + b"\x00")
+
+
+def _longest_step(prefix: bytes, holds: Callable[[bytes], bool]) -> bytes:
+    """Return `prefix` with the highest byte appended for which `holds` is true, as it is for 0."""
+    low, high = 0, 256
+    while high - low > 1:
+        middle = (low + high) // 2
+        if holds(prefix + bytes([middle])):
+            low = middle
+        else:
+            high = middle
+    return prefix + bytes([low])
+
+
+def _error_at(rows: RowSource, start: bytes, end: bytes) -> str | None:
+    try:
+        next(rows.scan(start, end), None)
+    except EngineDamage as damage:
+        return damage.reason
+    return None

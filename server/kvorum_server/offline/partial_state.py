@@ -1,0 +1,156 @@
+"""Makes the rows of a partition consistent after some of them were lost, and names the losses.
+
+The history is discarded, as it would be by the new cluster's first entry. The indexes are derived
+again, and a key whose value or lease is missing is deleted.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from kvorum_server.kv.rows import LEASE_ID, TTL_COUNT, TTL_INDEX, mod_revision
+from kvorum_server.kv.sessions.lease_state import lease_in
+from kvorum_server.kv.sessions.ttl_index import TtlIndex
+from kvorum_server.kv.versions.large_values import (
+    SUMMARY_BYTES,
+    is_reference,
+    large_key,
+    value_row_key,
+)
+from kvorum_server.kv.versions.mvcc import lease_of
+from kvorum_server.offline.holes import Hole
+from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.rows import (
+    CLEARED,
+    PREFIX_BYTES,
+    MetaRow,
+    Table,
+    table_end,
+    table_prefix,
+    unescape,
+)
+
+Row = tuple[bytes, bytes]
+
+_DESCRIPTIONS = {
+    Table.SESSION: "client sessions, whose writes in the log are rejected",
+    Table.LEASE: "leases",
+    Table.PREPARED: "prepared transactions, whose writes in this group are missing",
+    Table.DECIDED: "outcomes of transactions, which other groups may therefore abort",
+    Table.PHASE: "phases of three-phase commits",
+    Table.REQUEST: "request ids, so a retry of such a request runs again",
+}
+"""What the operator loses with rows of each table, other than keys and derived data."""
+
+
+def touches(holes: Sequence[Hole], space: int, table: Table) -> bool:
+    """Return whether any of `holes` overlaps `table`."""
+    start, end = table_prefix(space, table), table_end(space, table)
+    return any(hole.start < end and start < hole.end for hole in holes)
+
+
+class PartialState:
+    """The rows of `space` in `engine`, from which those in `holes` are missing."""
+
+    def __init__(self, engine: Engine, space: int, holes: Sequence[Hole]) -> None:
+        self._engine = engine
+        self._space = space
+        self._holes = holes
+        self.losses: list[str] = []
+        """One phrase for each loss. Complete once `consistent_rows` is exhausted."""
+
+    def consistent_rows(self) -> Iterator[Row]:
+        """Yield the rows of a valid state, in no particular order."""
+        self._describe_holes()
+        yield from self._meta_rows()
+        yield from self._key_rows()
+        yield from self._ttl_rows()
+        for table in (Table.SESSION, Table.LEASE, Table.PREPARED, Table.DECIDED):
+            yield from self._scan(table)
+        for key, row in self._scan(Table.PHASE):
+            if self._has(Table.PREPARED, key[PREFIX_BYTES:]):
+                yield key, row
+        # One row of this table holds the size of all others.
+        if not touches(self._holes, self._space, Table.REQUEST):
+            yield from self._scan(Table.REQUEST)
+
+    def _describe_holes(self) -> None:
+        start = table_prefix(self._space, Table.CURRENT)
+        end = table_end(self._space, Table.CURRENT)
+        for hole in self._holes:
+            if not touches([hole], self._space, Table.CURRENT):
+                continue
+            before = next(self._engine.scan(start, min(hole.start, end), reverse=True), None)
+            after = next(self._engine.scan(max(hole.end, start), end), None)
+            bounds = [f"after {_shown(before[0])}"] if before else []
+            bounds += [f"before {_shown(after[0])}"] if after else []
+            self.losses.append(f"any key {' and '.join(bounds)}" if bounds else "all keys")
+        for table, description in _DESCRIPTIONS.items():
+            if touches(self._holes, self._space, table):
+                self.losses.append(f"possibly {description}")
+
+    def _meta_rows(self) -> Iterator[Row]:
+        meta_key = MetaRow.key(self._space)
+        for key, row in self._scan(Table.META):
+            if key == meta_key:
+                meta = MetaRow.decode(self._space, row)
+                meta.compacted_revision = meta.revision
+                yield key, meta.encode()
+            elif key != meta_key + CLEARED:
+                yield key, row
+
+    def _key_rows(self) -> Iterator[Row]:
+        for key, version in self._scan(Table.CURRENT):
+            escaped = key[PREFIX_BYTES:]
+            value_key = self._value_key(key, version)
+            value = self._engine.get(value_key) if value_key else None
+            lease = lease_of(version)
+            lease_id = LEASE_ID.pack(lease)
+            if value_key and value is None:
+                self.losses.append(f"the key {_shown(key)}")
+            elif lease and not (self._has(Table.LEASE, lease_id) or self._has(Table.TTL, lease_id)):
+                self.losses.append(f"the key {_shown(key)}, whose TTL or lease is unknown")
+            else:
+                yield key, version
+                if value is not None:
+                    yield value_key, value
+                if lease:
+                    yield table_prefix(self._space, Table.LEASE_KEY) + lease_id + escaped, b""
+
+    def _value_key(self, key: bytes, version: bytes) -> bytes:
+        """Return the row that stores the value of a current row, or b"" if it is inline."""
+        if is_reference(version):
+            return value_row_key(self._space, mod_revision(version), key[PREFIX_BYTES:])
+        return large_key(self._space, key) if len(version) == SUMMARY_BYTES else b""
+
+    def _ttl_rows(self) -> Iterator[Row]:
+        # An indexed lease must have exactly one key.
+        used = {
+            lease_of(version)
+            for key, version in self._scan(Table.CURRENT)
+            if not (value_key := self._value_key(key, version)) or self._engine.get(value_key)
+        }
+        index = TtlIndex(self._space, Overlay(self._engine))
+        counts: Counter[int] = Counter()
+        for key, row in self._scan(Table.TTL):
+            (identity,) = LEASE_ID.unpack_from(key, PREFIX_BYTES)
+            if identity in used:
+                lease = lease_in(row, 1, is_indexed=True)
+                counts[lease.owner] += 1
+                yield key, row
+                for index_key in index.index_keys(identity, lease):
+                    yield index_key, b""
+        for owner, count in counts.items():
+            key = table_prefix(self._space, Table.TTL_OWNER) + TTL_INDEX.pack(0, owner)
+            yield key, TTL_COUNT.pack(count)
+
+    def _scan(self, table: Table) -> Iterator[Row]:
+        return self._engine.scan(table_prefix(self._space, table), table_end(self._space, table))
+
+    def _has(self, table: Table, rest: bytes) -> bool:
+        return self._engine.get(table_prefix(self._space, table) + rest) is not None
+
+
+def _shown(current_row: bytes) -> str:
+    """Return the user's key in the key of a current row, quoted and with escapes."""
+    return repr(unescape(current_row[PREFIX_BYTES:]).decode(errors="backslashreplace"))

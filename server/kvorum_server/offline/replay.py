@@ -1,0 +1,64 @@
+"""Applies the log of a stopped node to its state, in memory."""
+
+from dataclasses import replace
+
+from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_proto.wire.tokens import TokenRange
+from kvorum_server.config import Config
+from kvorum_server.kv.machine import KvMachine
+from kvorum_server.placement.bootstrap import with_cluster_settings
+from kvorum_server.placement.catalog import CatalogMachine
+from kvorum_server.state_machine import StateMachine
+from kvorum_server.storage.engine import Engine
+from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.recovery import RecoveredReplica
+from kvorum_server.types import CATALOG_GROUP, EntryKind
+
+
+def catalog_of(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica) -> CatalogMachine:
+    """Return the catalog after all entries of `replica`, including the uncommitted ones."""
+    return _catalog(Overlay(engine), bootstrap, replica)
+
+
+def partition_of(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica) -> KvMachine:
+    """Return a partition after all entries of `replica`, including the uncommitted ones."""
+    return _partition(Overlay(engine), bootstrap, replica)
+
+
+def rows_at(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica, index: int) -> Overlay:
+    """Return the rows of `replica` after the entry `index`, which it has not applied yet."""
+    overlay = Overlay(engine)
+    shortened = replace(replica, entries=replica.entries[: index - replica.log_start[0]])
+    if replica.group == CATALOG_GROUP:
+        _catalog(overlay, bootstrap, shortened)
+    else:
+        _partition(overlay, bootstrap, shortened)
+    return overlay
+
+
+def _catalog(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica) -> CatalogMachine:
+    machine = CatalogMachine(
+        space=replica.space, overlay=overlay, config=Config(), bootstrap=bootstrap
+    )
+    _apply_log(machine, replica)
+    return machine
+
+
+def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica) -> KvMachine:
+    partitions = bootstrap.partitions
+    machine = KvMachine(
+        space=replica.space,
+        overlay=overlay,
+        config=with_cluster_settings(Config(), bootstrap),
+        group=replica.group,
+        tokens=TokenRange.of_partition(replica.group - 1, partitions) if partitions > 1 else None,
+    )
+    _apply_log(machine, replica)
+    return machine
+
+
+def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
+    for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
+        if entry.index in replica.skipped:
+            entry = replace(entry, kind=EntryKind.NO_OP, payload=b"")
+        machine.apply(entry)

@@ -1,0 +1,283 @@
+"""Assembles a node's state from databases that are partly unreadable, for ``recover``.
+
+A group's rows come from the most advanced copy, in a current or quarantined database of this node
+or of another one (a *donor*). Replicas have equal rows at equal log indexes, so the other copies
+fill its holes after they have been brought to that index in memory. The result is built in a
+temporary database, and nothing else changes until ``Salvage.install``.
+"""
+
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_server.cluster_limits import LIMITS_ROW
+from kvorum_server.config import Config
+from kvorum_server.offline import ToolError
+from kvorum_server.offline.holes import Hole, readable_rows
+from kvorum_server.offline.log_check import LogCheck, newest_configuration
+from kvorum_server.offline.partial_state import PartialState, Row, touches
+from kvorum_server.offline.replay import rows_at
+from kvorum_server.offline.report import Findings
+from kvorum_server.offline.row_check import RowCheck
+from kvorum_server.offline.stopped_node import stopped_node, write_records
+from kvorum_server.storage.data_directory import (
+    ENGINE_FILE,
+    STATE_DIRECTORY,
+    make_state_directory,
+    quarantine_state,
+    recorded_corruption,
+    state_quarantines,
+)
+from kvorum_server.storage.engine import SPACE_BYTES, Engine, RowSource, space_prefix
+from kvorum_server.storage.errors import EarlierDamage, EngineDamage
+from kvorum_server.storage.filedisk import FileDisk
+from kvorum_server.storage.lost_state import (
+    has_whole_log,
+    is_in_log,
+    rows_of,
+    store_rows,
+    stored_meta,
+)
+from kvorum_server.storage.record import (
+    HardStateChanged,
+    Record,
+    SnapshotInstalled,
+    StateLost,
+    StateRebuilt,
+)
+from kvorum_server.storage.recovery import RecoveredReplica
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import HIDDEN, SWEEP, DamagedRows, MetaRow, Table
+from kvorum_server.storage.state_files import mirrored_without_torn_tail
+from kvorum_server.types import CATALOG_GROUP, GroupId, HardState, SnapshotMeta
+
+REMEDY = (
+    "nothing was changed; name other nodes' directories with --also, choose another surviving "
+    "node, or restore a backup"
+)
+
+_UNEVEN_TABLES = (Table.META, Table.HISTORY, Table.EVENT, Table.VALUE)
+"""The tables that differ between replicas, because each deletes compacted rows at its own pace."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Copy:
+    """One stored state of a group, and the log of the node that has stored it."""
+
+    engine: Engine
+    replica: RecoveredReplica
+    meta: MetaRow
+
+
+@contextmanager
+def salvaged(
+    data: Path, check: LogCheck, bootstrap: Bootstrap, donors: Sequence[Path]
+) -> Iterator["Salvage"]:
+    """Assemble the states of the stopped node in `data`, whose log is `check`.
+
+    The replicas of `check` then describe the salvaged states. Raise ToolError if a group has none.
+    """
+    with ExitStack() as stack:
+        copies = _copies_in(data, check, stack)
+        for donor in dict.fromkeys(path.resolve() for path in donors):
+            if donor == data.resolve():
+                continue
+            _, log = stack.enter_context(stopped_node(donor))
+            donor_bootstrap = Bootstrap.FromString(log.reading.state.bootstrap or b"")
+            if donor_bootstrap.cluster_id != bootstrap.cluster_id:
+                raise ToolError(f"{donor} belongs to another cluster than {data}; check --also")
+            copies += _copies_in(donor, log, stack)
+        staging = stack.enter_context(tempfile.TemporaryDirectory(prefix="salvage-", dir=data))
+        engine = stack.enter_context(closing(RocksEngine(Path(staging), Config())))
+        salvage = Salvage(data, check, bootstrap, engine)
+        for group, replica in sorted(check.replicas.items()):
+            salvage.add(replica, [copy for copy in copies if copy.replica.group == group])
+        yield salvage
+
+
+def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
+    """Open the current and the quarantined databases of a node, and return their states."""
+    copies = []
+    for directory in (data / STATE_DIRECTORY, *state_quarantines(data)):
+        if not (directory / ENGINE_FILE).exists():
+            continue
+        try:
+            engine = stack.enter_context(mirrored_without_torn_tail(directory))
+        except EngineDamage:
+            continue
+        for replica in check.replicas.values():
+            # A current database can still have the rows of a state that has diverged.
+            if replica.state_lost and directory.name == STATE_DIRECTORY:
+                continue
+            meta = stored_meta(engine, replica.space)
+            if meta is not None and is_in_log(meta, replica):
+                copies.append(_Copy(engine, replica, meta))
+    return copies
+
+
+class Salvage:
+    """The salvaged states of one node, in the temporary database ``engine``."""
+
+    def __init__(self, data: Path, check: LogCheck, bootstrap: Bootstrap, engine: Engine) -> None:
+        self.engine = engine
+        self.losses: list[str] = []
+        """One line for each part of the data that no copy could supply."""
+        self._data = data
+        self._check = check
+        self._bootstrap = bootstrap
+        self._records: list[Record] = []
+        self._scratch_space = 1 + max(
+            (replica.space for replica in check.replicas.values()), default=0
+        )
+
+    def add(self, replica: RecoveredReplica, copies: list[_Copy]) -> None:
+        """Assemble the state of `replica` from `copies`, or raise ToolError."""
+        # A complete log is replayed, which needs no stored row.
+        meta = None if has_whole_log(replica) else self._assemble(replica, copies)
+        rebuilt = self._adopt(replica, meta)
+        findings = Findings()
+        RowCheck(self.engine, rebuilt, findings).run(lambda _: None)
+        if findings.kept:
+            raise ToolError(f"the state cannot be salvaged: {findings.kept[0].message}; {REMEDY}")
+        self._check.replicas[replica.group] = rebuilt
+
+    def _adopt(self, replica: RecoveredReplica, meta: MetaRow | None) -> RecoveredReplica:
+        """Return `replica` with the state that `meta` describes, or with an empty one."""
+        place = replica.group, replica.replica
+        index = meta.index if meta else 0
+        rebuilt = replace(replica, checkpoint_index=index, state_lost=False)
+        if meta is None or is_in_log(meta, replica):
+            self._records.append(StateRebuilt(*place, replica.space, index))
+            return rebuilt
+        # A donor has applied entries that this log lacks, so its state counts as a snapshot.
+        hard_state = replace(replica.hard_state, commit=max(index, replica.hard_state.commit))
+        if hard_state.term < meta.term:
+            hard_state = HardState(meta.term, commit=hard_state.commit)
+        snapshot = SnapshotMeta(index, meta.term, meta.stamp, newest_configuration(replica))
+        self._records.append(HardStateChanged(*place, hard_state))
+        self._records.append(SnapshotInstalled(*place, replica.space, snapshot))
+        return replace(
+            rebuilt,
+            hard_state=hard_state,
+            log_start=(index, meta.term),
+            log_start_stamp=meta.stamp,
+            configuration=snapshot.configuration,
+            entries=[],
+        )
+
+    def install(self, disk: FileDisk) -> list[Record]:
+        """Move the states into the node's database. Return the records that make them count.
+
+        Until those are written, the node counts as rebuilding and the salvage can be repeated.
+        """
+        replicas = self._check.replicas.values()
+        write_records(disk, [StateLost(replica.group, replica.replica) for replica in replicas])
+        state = self._data / STATE_DIRECTORY
+        if state.is_dir() and any(state.iterdir()):
+            reason = recorded_corruption(state) or "`kvorum-server recover` has replaced this state"
+            quarantine_state(self._data, EarlierDamage(reason))
+        make_state_directory(self._data, self._check.reading.state.identity)
+        with closing(RocksEngine(state, Config())) as engine:
+            for replica in replicas:
+                store_rows(engine, replica.space, rows_of(self.engine, replica.space))
+        return list(self._records)
+
+    def _assemble(self, replica: RecoveredReplica, copies: list[_Copy]) -> MetaRow:
+        """Store the best state of `replica` that `copies` allow, and return its meta row."""
+        group, space = replica.group, replica.space
+        usable = [
+            copy
+            for copy in copies
+            if is_in_log(copy.meta, replica) or copy.meta.index > replica.checkpoint_index
+        ]
+        if not usable:
+            raise ToolError(f"the state of group {group} is lost on this node; {REMEDY}")
+        base = max(usable, key=lambda copy: copy.meta.index)
+        merge = _Merge(base, self._peers_of(base, copies))
+        store_rows(self.engine, space, merge.rows())
+        holes = [_moved(hole, base.replica.space, space) for hole in merge.holes]
+        if group == CATALOG_GROUP:
+            if holes:
+                raise ToolError(f"part of the cluster's members and users is unreadable; {REMEDY}")
+        elif holes or any(touches(merge.gaps, base.replica.space, t) for t in _UNEVEN_TABLES):
+            self._complete_meta(base, space, holes)
+            self._make_consistent(group, space, holes)
+        return base.meta
+
+    def _peers_of(self, base: _Copy, copies: list[_Copy]) -> list[tuple[RowSource, int]]:
+        """Return the rows and the space of each other copy, at the index of `base`."""
+        peers: list[tuple[RowSource, int]] = []
+        for copy in copies:
+            if copy is base:
+                continue
+            if copy.meta.index == base.meta.index:
+                peers.append((copy.engine, copy.replica.space))
+                continue
+            for log in (copy.replica, base.replica):
+                if is_in_log(copy.meta, log) and is_in_log(base.meta, log):
+                    replica = replace(log, space=copy.replica.space)
+                    with suppress(EngineDamage, DamagedRows):  # an entry needs an unreadable row
+                        rows = rows_at(copy.engine, self._bootstrap, replica, base.meta.index)
+                        peers.append((rows, replica.space))
+                    break
+        return peers
+
+    def _complete_meta(self, base: _Copy, space: int, holes: list[Hole]) -> None:
+        """Fetch the meta rows in `holes` one by one, which avoids the files that lack them."""
+        if touches(holes, space, Table.META):
+            for suffix in (b"", HIDDEN, LIMITS_ROW, SWEEP):
+                try:
+                    row = base.engine.get(MetaRow.key(base.replica.space) + suffix)
+                except EngineDamage:
+                    raise ToolError(
+                        f"the settings of group {base.replica.group} are unreadable; {REMEDY}"
+                    ) from None
+                self.engine.write({MetaRow.key(space) + suffix: row})
+        # The rest of a large delete is appended to its events, which are about to be discarded.
+        if self.engine.get(MetaRow.key(space) + SWEEP) is not None:
+            raise ToolError(
+                f"group {base.replica.group} was damaged during a large delete; {REMEDY}"
+            )
+
+    def _make_consistent(self, group: GroupId, space: int, holes: list[Hole]) -> None:
+        state = PartialState(self.engine, space, holes)
+        store_rows(self.engine, self._scratch_space, state.consistent_rows())
+        store_rows(self.engine, space, rows_of(self.engine, self._scratch_space))
+        self.engine.drop(self._scratch_space)
+        self.losses += [f"group {group}: {loss}" for loss in state.losses]
+
+
+class _Merge:
+    """The rows of `base`, with its holes filled from `peers`."""
+
+    def __init__(self, base: _Copy, peers: list[tuple[RowSource, int]]) -> None:
+        self._base = base
+        self._peers = peers
+        self.gaps: list[Hole] = []
+        """The holes of `base`."""
+        self.holes: list[Hole] = []
+        """Their parts that no peer can read. Both lists use the space of `base`."""
+
+    def rows(self) -> Iterator[Row]:
+        """Yield the rows, and then set the two lists."""
+        space = self._base.replica.space
+        yield from readable_rows(
+            self._base.engine, space_prefix(space), space_prefix(space + 1), self.gaps
+        )
+        self.holes = self.gaps
+        for peer, peer_space in self._peers:
+            remaining: list[Hole] = []
+            for hole in self.holes:
+                yield from readable_rows(peer, *_moved(hole, space, peer_space), remaining)
+            self.holes = [_moved(hole, peer_space, space) for hole in remaining]
+
+
+def _moved(hole: Hole, old_space: int, space: int) -> Hole:
+    """Return the range of `space` that corresponds to `hole` in `old_space`."""
+    start = space_prefix(space) + hole.start[SPACE_BYTES:]
+    if hole.end >= space_prefix(old_space + 1):
+        return Hole(start, space_prefix(space + 1))
+    return Hole(start, space_prefix(space) + hole.end[SPACE_BYTES:])

@@ -1,0 +1,241 @@
+"""The last copy of a state survives read errors, and `recover` salvages what is readable."""
+
+import ast
+import asyncio
+import io
+import random
+import re
+import shutil
+import signal
+
+import pytest
+
+from kvorum import KvorumError, problems_of
+from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_server.offline import ToolError
+from kvorum_server.offline.new_cluster import force_new_cluster
+from kvorum_server.offline.replay import partition_of
+from kvorum_server.offline.salvage import salvaged
+from kvorum_server.offline.stopped_node import stopped_node
+from kvorum_server.offline.verify import verify
+from kvorum_server.storage.state_files import intact_bytes
+from tests.kit.cluster import Cluster, eventually, running_cluster
+
+OPTIONS = ("--checkpoint-bytes", "64KiB", "--log-tail-entries", "2", "--memtable-bytes", "256KiB")
+KEYS = [f"key {number:03}" for number in range(400)]
+
+
+def value_of(key):
+    """Return an incompressible value. Half of them are large enough to be stored separately."""
+    return random.Random(key).randbytes(2000 if int(key[-1]) % 2 else 600)
+
+
+async def fill(cluster):
+    """Write `KEYS`, and wait until they are only in the tables of the nodes."""
+    async with cluster.client() as kv:
+        for first in range(0, len(KEYS), 20):
+            ttl = 3600 if first % 100 == 0 else None
+            keys = KEYS[first : first + 20]
+            await asyncio.gather(*(kv.put(key, value_of(key), ttl=ttl) for key in keys))
+        await kv.compact((await kv.put("last", "")).revision)
+        await kv.reclaim_space(timeout=60)
+
+
+def stop(cluster):
+    for node in cluster.nodes:
+        if node.running:
+            node.signal(signal.SIGTERM)
+    for node in cluster.nodes:
+        node.wait()
+
+
+def flip(data, key, pattern="state/*.sst"):
+    """Flip one bit in the stored value of `key`. A second call restores it."""
+    flipped = 0
+    for table in data.glob(pattern):
+        content = bytearray(table.read_bytes())
+        if (offset := content.find(value_of(key)[100:130])) >= 0:
+            content[offset + 40] ^= 1
+            table.write_bytes(content)
+            flipped += 1
+    assert flipped, f"no table has the value of {key}"
+
+
+async def stored_keys(cluster):
+    async with cluster.client() as kv:
+        items = await asyncio.gather(*map(kv.get, KEYS))
+    assert all(item.value == value_of(key) for key, item in zip(KEYS, items, strict=True) if item)
+    return [key for key, item in zip(KEYS, items, strict=True) if item]
+
+
+def recover(data, **options):
+    """Run `recover --force-new-cluster`, and return its warning."""
+    warnings = []
+
+    def confirm(warning):
+        warnings.append(warning)
+        return re.search(r"old cluster: (\w+)", warning)[1]
+
+    force_new_cluster(data, confirm, b"a salvaged store", 1 << 50, **options)
+    return warnings[0]
+
+
+def is_named(key, warning):
+    """Return whether `warning` names `key` as lost, alone or in a range."""
+    for line in re.findall(r"group 1: (any key .*|all keys)", warning):
+        bounds = dict(re.findall(r"(after|before) ('[^']*')", line))
+        after = ast.literal_eval(bounds.get("after", "''"))
+        before = ast.literal_eval(bounds.get("before", "'~'"))
+        if after < key < before:
+            return True
+    return f"the key {key!r}" in warning
+
+
+async def quarantine_everywhere(cluster):
+    """Corrupt another key on each node, and restart the nodes until all have noticed."""
+    await fill(cluster)
+    cluster.nodes[0].signal(signal.SIGTERM)
+    cluster.nodes[0].wait()
+    async with cluster.client() as kv:
+        await kv.put("late", "only the other nodes have applied this")
+    stop(cluster)
+    for number, node in enumerate(cluster.nodes):
+        flip(node.data, KEYS[101 + 100 * number])
+        # The marker that a node writes when a read fails.
+        (node.data / "state/damage.txt").write_text("cannot read the state in s: Corruption\n")
+    cluster.start()
+
+    async def is_reported():
+        async with cluster.client() as kv:
+            try:
+                status = await kv.cluster_status()
+            except KvorumError:
+                return False
+        remedies = [one.remedy for one in problems_of(status) if "quarantined" in one.text]
+        return len(status.nodes) == 3 and any("kvorum-server recover" in one for one in remedies)
+
+    await eventually(is_reported, "doctor names the command")
+    stop(cluster)
+
+
+async def test_recover_with_all_damaged_directories_loses_nothing(tmp_path):
+    async with running_cluster(tmp_path, options=OPTIONS) as cluster:
+        await quarantine_everywhere(cluster)
+        first, *others = cluster.nodes
+        with pytest.raises(ToolError, match=f"the key {KEYS[101]!r}.*--accept-loss"):
+            recover(first.data)
+        assert "UNREADABLE" not in recover(first.data, donors=[node.data for node in others])
+        first.start()
+        assert await stored_keys(cluster) == KEYS
+        async with cluster.client() as kv:
+            assert await kv.get("late")
+
+
+async def test_restart_takes_back_a_quarantined_state_that_is_readable_again(tmp_path):
+    async with running_cluster(tmp_path, options=OPTIONS) as cluster:
+        await quarantine_everywhere(cluster)
+        flip(cluster.nodes[1].data, KEYS[201], "quarantine-state-1/*.sst")
+        cluster.start()
+        assert await stored_keys(cluster) == KEYS
+
+
+async def test_backup_continues_on_another_node_after_a_corrupt_block(tmp_path):
+    async with running_cluster(tmp_path, options=OPTIONS) as cluster:
+        await fill(cluster)
+        stop(cluster)
+        cluster.start()
+        await cluster.ready()
+        leader = await cluster.leader()
+        flip(leader.data, KEYS[301])
+        file = io.BytesIO()
+        async with cluster.client() as kv:
+            summary = await kv.backup(file)
+        assert leader.wait() == 1
+        assert summary.items > len(KEYS)
+        assert summary.size_bytes == len(file.getvalue())
+
+
+@pytest.fixture(scope="module")
+def stopped_single_node(tmp_path_factory):
+    async def write(directory):
+        async with running_cluster(directory, 1, options=OPTIONS) as cluster:
+            await fill(cluster)
+            stop(cluster)
+            return cluster.nodes[0]
+
+    node = asyncio.run(write(tmp_path_factory.mktemp("single")))
+    return node.data
+
+
+@pytest.fixture
+def single(stopped_single_node, tmp_path):
+    """A stopped one-node cluster with `KEYS`, whose log no longer has them."""
+    cluster = Cluster(tmp_path, 1, options=OPTIONS)
+    shutil.copytree(stopped_single_node, cluster.nodes[0].data, dirs_exist_ok=True)
+    yield cluster
+    cluster.end()
+
+
+async def test_single_node_starts_after_a_read_error_that_does_not_recur(single):
+    (node,) = single.nodes
+    for _ in range(2):
+        (node.data / "state/damage.txt").write_text("cannot read the state in s: Corruption\n")
+        node.start()
+        assert await stored_keys(single) == KEYS
+        stop(single)
+    assert "state intact" in node.log
+
+
+@pytest.mark.parametrize("tail", [b"\x11" * 7 + b"torn", b"\1\2\3\4\x20\0\1" + bytes(32)])
+async def test_single_node_starts_with_a_torn_last_record_in_the_manifest(single, tail):
+    (node,) = single.nodes
+    (manifest,) = node.data.glob("state/MANIFEST-*")
+    content = manifest.read_bytes()
+    assert intact_bytes(content + tail) == len(content)
+    manifest.write_bytes(content + tail)
+    node.start()
+    assert await stored_keys(single) == KEYS
+
+
+async def test_manifest_that_lacks_flushed_tables_is_left_unchanged(single):
+    (node,) = single.nodes
+    (manifest,) = node.data.glob("state/MANIFEST-*")
+    content = bytearray(manifest.read_bytes())
+    content[len(content) // 4] ^= 1
+    manifest.write_bytes(content)
+    tables = set(node.data.glob("state/*.sst"))
+    node.start()
+    assert node.wait() == 1
+    assert "kvorum-server recover" in node.log
+    assert (manifest.read_bytes(), set(node.data.glob("state/*.sst"))) == (content, tables)
+
+
+def test_salvage_of_an_intact_state_keeps_its_revision_and_leaves_no_file(single):
+    (node,) = single.nodes
+    before = set(node.data.rglob("*"))
+    with stopped_node(node.data) as (_, check):
+        bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
+        with salvaged(node.data, check, bootstrap, []) as salvage:
+            partition = partition_of(salvage.engine, bootstrap, check.replicas[1])
+            assert (salvage.losses, partition.status().revision > len(KEYS)) == ([], True)
+    assert set(node.data.rglob("*")) == before
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_salvage_keeps_or_names_every_key(single, seed):
+    (node,) = single.nodes
+    corrupt = random.Random(seed).sample(KEYS[40:], 1 + seed % 3)
+    for key in corrupt:
+        flip(node.data, key)
+    warning = recover(node.data, may_lose_rows=True)
+    assert verify(node.data, lambda *_: None).is_clean
+    node.start()
+    kept = await stored_keys(single)
+    lost = [key for key in KEYS if key not in kept]
+    assert lost == [key for key in KEYS if is_named(key, warning)]
+    assert set(corrupt) <= set(lost)
+    assert len(lost) <= 40 * len(corrupt)
+    async with single.client() as kv:
+        await kv.delete_range(prefix="key ")
+        assert await kv.count(prefix="key ") == 0
+        assert not any(comparison.differs for comparison in await kv.compare_states())
