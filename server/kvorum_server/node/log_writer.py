@@ -48,6 +48,7 @@ class LogWriter:
         self._probe_at: float | None = None
         self._running_ticks = self._last_ticks = 0
         self._between_syncs: list[Callable[[], None]] = []
+        self._when_current: Callable[[], bool] | None = None
         self.durable = 0
         """The number of the newest durable write."""
         self.has_reserve = True
@@ -68,6 +69,17 @@ class LogWriter:
         else:
             action()
 
+    def when_current(self, action: Callable[[], bool]) -> None:
+        """Run `action` whenever the log has all queued writes, until it returns True.
+
+        `action` may append to the log.
+        """
+        self._when_current = action
+
+    def _run_when_current(self) -> None:
+        if self._when_current is not None and self._when_current():
+            self._when_current = None
+
     def tick(self, now: float) -> None:
         """Retry the appends that found the disk full, or claim and probe an idle log."""
         if self._was_busy:
@@ -84,6 +96,7 @@ class LogWriter:
         elif not self._wal.reserve_ok:
             self._sync(None)
         else:
+            self._run_when_current()
             if now - self._busy_at >= self._claim_idle_seconds:
                 self._wal.claim()
                 self._has_claimed = True
@@ -119,6 +132,8 @@ class LogWriter:
                 self._append(count)
             except NoSpaceLeft:
                 return
+        if count == len(self._writes) and self.has_reserve:
+            self._run_when_current()
         self._was_busy, self._has_claimed = True, False
         self._sync([self._writes.popleft().number for _ in range(count)][-1])
 

@@ -58,6 +58,7 @@ from kvorum_server.node.cycle_collector import CycleCollector
 from kvorum_server.node.health import Absences, Health
 from kvorum_server.node.last_backups import LastBackups
 from kvorum_server.node.local_member import LocalMember, configured_peer_addresses
+from kvorum_server.node.log_checks import LogChecks
 from kvorum_server.node.logs import get_logger
 from kvorum_server.node.machine import ClockSteps
 from kvorum_server.node.node_core import NodeCore
@@ -233,6 +234,9 @@ class Node:
         self.absences = Absences(self._loop.time())
         self.last_backups = LastBackups(self.config.data)
         self._cycle_collector = CycleCollector()
+        self._log_checks = LogChecks(
+            core.wal, core.log_writer, manager.replicas, self.read_log, self._log, self._loop.time()
+        )
         self.clock_steps = ClockSteps(time.time(), boot_time())
         self.certificates = Certificates(self._tls)
         manager.node_using = self._node_using
@@ -578,6 +582,7 @@ class Node:
     def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()
         self._directory_monitor.check()
+        self._log_checks.start_if_due(now)
         self._rejections.log_new(self._log, now)
         self._cycle_collector.collect_if_due(self._server.unfreed)
         manager = self.core.manager

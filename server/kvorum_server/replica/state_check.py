@@ -184,6 +184,8 @@ class StateCheck:
         self._has_changed = False
         self._wanted = False
         self._proposed_ticks = 0
+        self.index = 0
+        """The entry at which this replica has last started a check."""
         self.last_result: StateCheckResult | None = None
         """On the leader: the result of the latest completed consistency check."""
         self.agreed_at = (0, 0)
@@ -200,6 +202,7 @@ class StateCheck:
         if entry.level >= FORMAT_3_LEVEL:
             self._format = HASH_FORMAT
         if hash_due:
+            self.index = entry.index
             self._due_index = entry.index
             self._entry = (entry.index, entry.stamp)
             self._has_changed = self._wanted = False

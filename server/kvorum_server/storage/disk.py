@@ -30,6 +30,10 @@ class DiskFile(Protocol):
         """Make all writes to this file durable (fdatasync). Releases the GIL."""
         ...
 
+    def evict(self) -> None:
+        """Let the next read of synced data come from the device instead of a cache."""
+        ...
+
     def size(self) -> int:
         """Return the length of the file."""
         ...

@@ -60,6 +60,11 @@ class LocalFile:
         else:
             os.fdatasync(self._descriptor)
 
+    def evict(self) -> None:
+        """Drop the synced pages of this file from the page cache, where the system can."""
+        if hasattr(os, "posix_fadvise"):
+            os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
     def size(self) -> int:
         """Return the length of the file in bytes."""
         return os.fstat(self._descriptor).st_size

@@ -8,8 +8,9 @@ This module writes the log. ``record.py`` defines the records, ``segment.py`` th
 """
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 
 from kvorum_server.storage.disk import Disk, NoSpaceLeft
 from kvorum_server.storage.errors import DiskFailure
@@ -35,7 +36,8 @@ from kvorum_server.storage.segment import (
     start_frames,
     write_bytes,
 )
-from kvorum_server.types import GroupId, LogRead
+from kvorum_server.storage.segment_check import SegmentCheck
+from kvorum_server.types import Entry, GroupId, LogRead
 
 __all__ = ["SPARE_SEGMENTS", "Position", "Recovered", "RecoveredReplica", "WriteAheadLog"]
 
@@ -258,6 +260,35 @@ class WriteAheadLog:
         name = retained_name(number) if number in self.retained.sizes else segment_name(number)
         return SegmentRead(self._disk.open(name), number, end, served, highest)
 
+    def begin_check(self, number: int) -> SegmentCheck | None:
+        """Return a check of the segment `number`, or None if the log no longer has it."""
+        self._check_usable()
+        if not self._segments[0].number <= number <= self._durable.segment:
+            return None
+        end = self._durable.offset if number == self._durable.segment else self._live.ends[number]
+        return SegmentCheck(partial(self._disk.open, segment_name(number)), number, end)
+
+    def supersede(self, number: int, logs: Mapping[GroupId, tuple[Entry, ...]]) -> bool:
+        """Append `logs` again, so that the next sync deletes the segments up to `number`.
+
+        Return False if `logs` are not exactly this log's live entries. Raise NoSpaceLeft as
+        ``append`` does.
+        """
+        self._check_usable()
+        records: list[Record] = []
+        for group, held in self._state.replicas.items():
+            entries = logs.get(group, ())
+            indexes = [entry.index for entry in entries]
+            if indexes != list(range(held.start_index + 1, held.last_index + 1)):
+                return False
+            if entries:
+                records += self._state.rewrite_records(group, entries)
+        if self._end.segment == number:
+            self._start_segment(0)
+        if records:
+            self._append(records)
+        return True
+
     def sync(self) -> None:
         """Make all records durable, delete obsolete segments and preallocate new ones. Blocks.
 
@@ -363,8 +394,11 @@ class WriteAheadLog:
 
         If NoSpaceLeft is raised, the log is unchanged.
         """
-        if self._end.offset + size <= self._segments[-1].size_bytes:
-            return
+        if self._end.offset + size > self._segments[-1].size_bytes:
+            self._start_segment(size)
+
+    def _start_segment(self, size: int) -> None:
+        """Continue in the next segment, which must have space for a write of `size` bytes."""
         frames = start_frames(self._end.offset, self._state)
         needed = PREFIX_BYTES + write_bytes(frames) + size
         number = self._end.segment + 1

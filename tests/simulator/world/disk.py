@@ -144,6 +144,10 @@ class SimulatedFile:
             self._node.durable.write(offset, data)
         self._node.unsynced.clear()
 
+    def evict(self) -> None:
+        """Only check the handle, because synced data is never cached."""
+        self._check_open()
+
     def size(self) -> int:
         """Return the visible length."""
         self._check_open()

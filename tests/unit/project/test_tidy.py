@@ -34,7 +34,7 @@ ENTRY_POINTS = {
 }
 """Modules imported or run externally: by users, console scripts, old pickles or the simulator."""
 
-RUN_AS_A_PROCESS = {"kvorum_server.__main__"}
+RUN_AS_A_PROCESS = {"kvorum_server.__main__", "kvorum_server.node.log_checks"}
 """Modules whose tests run them as a process instead of importing them."""
 
 MAY_SKIP = {

@@ -1,0 +1,87 @@
+"""Checks the write-ahead log in the background, and replaces corrupt segments from memory.
+
+The log is replayed only at startup, where a single bad bit costs the node its identity. A running
+node still has every entry that counts, so it can append them again and delete the segment.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+
+from kvorum_server.node.log_writer import LogWriter
+from kvorum_server.replica.replica import Replica
+from kvorum_server.storage.disk import NoSpaceLeft
+from kvorum_server.storage.segment_check import SegmentCheck
+from kvorum_server.storage.wal import WriteAheadLog
+from kvorum_server.types import Entry, GroupId, OperatorLog
+
+INTERVAL_SECONDS = 600.0
+
+
+class LogChecks:
+    """Checks all segments periodically, and with each comparison of the replicas' states.
+
+    `run` is ``Driver.read_log``.
+    """
+
+    def __init__(
+        self,
+        wal: WriteAheadLog,
+        writer: LogWriter,
+        replicas: Mapping[GroupId, Replica],
+        run: Callable[[Iterator[None], Callable[[], None]], None],
+        log: OperatorLog,
+        now: float,
+    ) -> None:
+        self._wal = wal
+        self._writer = writer
+        self._replicas = replicas
+        self._run = run
+        self._log = log
+        self._due_at = now + INTERVAL_SECONDS
+        self._compared_index = 0
+        self._is_running = False
+
+    def start_if_due(self, now: float) -> None:
+        """Start a check, unless none is due or one is running."""
+        if self._is_running or not self._replicas:
+            return
+        # `kvorum verify` compares every group, so one group suffices to notice it.
+        compared_index = self._replicas[min(self._replicas)].state_check.index
+        if now >= self._due_at or compared_index != self._compared_index:
+            self._due_at = now + INTERVAL_SECONDS
+            self._compared_index = compared_index
+            self._is_running = True
+            self._check_before(self._wal.durable_end.segment + 1)
+
+    def _check_before(self, number: int) -> None:
+        """Check the segments below `number`. The newest is first, because its repair covers all."""
+
+        def begin() -> None:
+            check = self._wal.begin_check(number - 1)
+            if check is None:
+                self._is_running = False
+            else:
+                self._run(check.steps(), lambda: self._checked(check))
+
+        self._writer.between_syncs(begin)
+
+    def _checked(self, check: SegmentCheck) -> None:
+        if check.error:
+            self._log.error("log damaged", reason=check.error)
+            self._writer.when_current(lambda: self._replace(check.number))
+        else:
+            self._check_before(check.number)
+
+    def _replace(self, number: int) -> bool:
+        """Make the segments up to `number` obsolete. Return False to be called again later."""
+        logs: dict[GroupId, tuple[Entry, ...]] = {}
+        for group, replica in self._replicas.items():
+            log = replica.consensus.log
+            logs[group] = tuple(log.entries(log.first_index, log.last_index))
+        try:
+            if not self._wal.supersede(number, logs):
+                return False
+        except NoSpaceLeft:
+            return False
+        self._log.info("log rewritten", up_to_segment=number)
+        self._is_running = False
+        return True

@@ -1,0 +1,49 @@
+"""Verifies the checksums of one segment of an open write-ahead log."""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from errno import EIO
+
+from kvorum_server.storage.disk import DiskFile
+from kvorum_server.storage.errors import CorruptRecord, NewerFormat
+from kvorum_server.storage.retained_log import WRITES_PER_STEP
+from kvorum_server.storage.segment import PREFIX_BYTES, check_prefix, segment_name, write_at
+
+
+class SegmentCheck:
+    """Checks the writes of the segment `number` up to the offset `end`."""
+
+    def __init__(self, open_file: Callable[[], DiskFile], number: int, end: int) -> None:
+        self.number = number
+        self.error = ""
+        """What is wrong with the segment, once ``steps`` is exhausted."""
+        self._open_file = open_file
+        self._end = end
+
+    def steps(self) -> Iterator[None]:
+        """Read the segment. Run this in a thread, and release the GIL at each step."""
+        try:
+            with closing(self._open_file()) as file:
+                file.evict()  # the next start may have to read the disk instead of the cache
+                data = file.read(0, file.size())
+            check_prefix(data, self.number)
+            yield from self._check_writes(data)
+        except FileNotFoundError:
+            return  # the log has become shorter meanwhile
+        except OSError as error:
+            if error.errno == EIO:  # others, such as a lack of descriptors, are not corruption
+                self.error = f"{segment_name(self.number)}: {error.strerror}"
+        except (CorruptRecord, NewerFormat) as error:
+            self.error = f"{segment_name(self.number)}: {error}"
+
+    def _check_writes(self, data: bytes) -> Iterator[None]:
+        offset = PREFIX_BYTES
+        writes = 0
+        while offset < self._end:
+            write = write_at(data, self.number, offset)
+            if write is None:
+                raise CorruptRecord(f"the write at offset {offset} is corrupt")
+            offset = write.end
+            writes += 1
+            if writes % WRITES_PER_STEP == 0:
+                yield

@@ -1,0 +1,47 @@
+"""An open write-ahead log finds any flipped bit, and replaces the segment."""
+
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from kvorum_server.storage.filedisk import FileDisk
+from kvorum_server.storage.segment_check import SegmentCheck
+from tests.unit.server.storage.wal_setup import cut, entries, log_of_one_group, opened, persisted
+
+
+def has_error(check: SegmentCheck):
+    for _ in check.steps():
+        pass
+    return bool(check.error)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_log_opens_whole_after_a_corrupt_segment_is_superseded(tmp_path, seed):
+    generator = Random(seed)
+    last = generator.randint(2, 30)
+    start = generator.randrange(1, last + 1)
+    with closing(FileDisk(tmp_path)) as disk:
+        with closing(log_of_one_group(disk)) as log:
+            for index in range(1, last + 1):
+                persisted(log, entries(index, index, size=500))
+            persisted(log, *cut(start))
+            numbers = [int(name.removesuffix(".wal")) for name in log.segment_names]
+            assert not any(has_error(log.begin_check(number)) for number in numbers)
+
+            number = generator.choice(numbers)
+            path = tmp_path / log.segment_names[numbers.index(number)]
+            content = bytearray(path.read_bytes())
+            content[generator.randrange(len(content.rstrip(b"\0")))] ^= 1 << generator.randrange(8)
+            path.write_bytes(content)
+            assert [each for each in numbers if has_error(log.begin_check(each))] == [number]
+
+            live = entries(start + 1, last, size=500).entries
+            assert not log.supersede(number, {1: (*live, *entries(last + 1, last + 1).entries)})
+            assert log.supersede(number, {1: live})
+            log.sync()
+            log.check_invariants()
+            assert log.begin_check(number) is None
+        log, recovered = opened(disk)
+        log.close()
+    assert tuple(recovered.replicas[1].entries) == live
