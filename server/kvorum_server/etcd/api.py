@@ -131,6 +131,11 @@ class EtcdApi:
         """Whether calls that require a leader are accepted."""
         return self._leader is not None and self._leader.has_leader
 
+    @property
+    def unflushed_bytes(self) -> int:
+        """The size of the rows that are only in memory, which etcd would count as stored."""
+        return self._node.engine.data_size().unflushed_bytes
+
     def check_leader(self, now: float) -> None:
         """End the streams that require a leader if this node is cut off. Call this periodically."""
         try:

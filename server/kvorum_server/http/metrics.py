@@ -410,10 +410,11 @@ def _etcd_metrics(
     except EtcdError:
         return
     is_leader = any(one.group == group and one.role == "leader" for one in status.groups)
+    size_bytes = status.storage_used_bytes + api.unflushed_bytes
     for name, text, value in (
         ("server_has_leader", "Whether this node is in contact with a leader.", api.has_leader),
         ("server_is_leader", "Whether this node leads the partition of etcd's keys.", is_leader),
-        ("mvcc_db_total_size_in_bytes", "Size of the database files.", status.storage_used_bytes),
+        ("mvcc_db_total_size_in_bytes", "Size of the database.", size_bytes),
     ):
         yield _gauge(f"etcd_{name}", text, value)
     if status.storage_quota_bytes:  # etcd's alerts divide by the quota
