@@ -7,6 +7,7 @@
 PYTHONS       ?= python3.14 python3.13 python3.12 python3.11 python3
 # grpcio-tools 1.62.3 has no wheel for Python 3.13.
 PROTO_PYTHONS ?= python3.12 python3.11 python3
+NEWEST_PYTHON ?= python3.14
 PIP_INSTALL   := -m pip install --quiet --disable-pip-version-check
 VENV          := .venv
 BIN           := $(VENV)/bin
@@ -20,6 +21,7 @@ PROTOC        := $(PROTO_VENV)/bin/python -m grpc_tools.protoc -Iproto
 PROTO_READY   := $(PROTO_VENV)/.installed
 OLDEST_VENV   := .venv-oldest
 OLDEST_READY  := $(OLDEST_VENV)/.installed
+NEWEST_VENV   := .venv-newest
 BENCH_VENV    := .venv-bench
 BENCH_READY   := $(BENCH_VENV)/.installed
 WHEELS_VENV   := .venv-wheels
@@ -49,6 +51,9 @@ QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
     cluster/test_discovery.py cluster/test_faults.py cluster/test_smoke.py \
     coordination/test_counters.py coordination/test_elections.py coordination/test_locks.py \
     coordination/test_queues.py recovery/test_backup.py recovery/test_repair.py security/test_tls.py)
+# These tests depend on the internals of asyncio and of the standard library.
+VERSION_TESTS := tests/unit/cli/test_platforms.py tests/unit/server/transport/test_closed_connections.py \
+  tests/integration/coordination/test_lock_owners.py
 
 WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 ARGS      ?=
@@ -188,7 +193,7 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 
 .PHONY: test
 test: $(INSTALLED) ## Run the quick tests of each main mechanism (ARGS="-k name", or other paths)
-	@$(PYTEST) --numprocesses auto -m "not slow" --override-ini testpaths="$(QUICK_TESTS)" $(ARGS)
+	@$(PYTEST) --numprocesses auto -m "not slow" --override-ini testpaths="$(strip $(QUICK_TESTS) $(MORE_TESTS))" $(ARGS)
 
 .PHONY: test-medium
 test-medium: $(INSTALLED) ## Run the tests that 'make test' omits, except the slow ones
@@ -235,6 +240,10 @@ compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simu
 oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows
 	@$(OLDEST_VENV)/bin/pytest --override-ini pythonpath=. tests/integration/cli/test_cli.py \
 	  tests/integration/client/test_client.py tests/integration/cluster/test_compilation.py -k 'not up_'
+
+.PHONY: newest
+newest: ## Run the quick tests, and those that depend on Python's version, on NEWEST_PYTHON=python3.14
+	@$(MAKE) --no-print-directory test VENV=$(NEWEST_VENV) PYTHONS=$(NEWEST_PYTHON) MORE_TESTS="$(VERSION_TESTS)"
 
 .PHONY: check
 check: $(INSTALLED) proto-check ## Check format, lint, types, imports and generated code; changes nothing
@@ -314,6 +323,6 @@ lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.
 
 .PHONY: clean
 clean: ## Remove the virtual environments, caches and builds; keep the data of 'make up'
-	@rm -rf $(VENV) $(PROTO_VENV) $(BENCH_VENV) $(OLDEST_VENV) $(WHEELS_VENV) $(DOCS_VENV) build dist \
+	@rm -rf $(VENV) $(PROTO_VENV) $(BENCH_VENV) $(OLDEST_VENV) $(NEWEST_VENV) $(WHEELS_VENV) $(DOCS_VENV) build dist \
 	  .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	@find client server cli proto tests -name __pycache__ -type d -exec rm -rf {} +

@@ -36,6 +36,7 @@ from kvorum_server.transport.rejections import Limit, Rejections
 from kvorum_server.transport.remote_caller import NO_NAMES, RemoteCaller
 from kvorum_server.transport.status import Status
 from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.waiting import wait_for_any
 
 M = TypeVar("M", RelayRequest, RelayedCall)
 REQUEST_BYTES_MAX = 4096
@@ -121,7 +122,7 @@ class RelayService:
                 asyncio.ensure_future(_copy(member, context)),
                 asyncio.ensure_future(_copy(context, member)),
             ]
-            await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
+            await wait_for_any(*copies)
             next(copy for copy in copies if copy.done()).result()
         finally:
             for copy in copies:

@@ -10,6 +10,7 @@ from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import WatchEvent
 from kvorum_server.gateway.subscription import EventBatch, Position, Subscriber, Subscription
 from kvorum_server.transport.http2.task_call import TaskCall
+from kvorum_server.transport.waiting import wait_for_any
 
 
 def encode_changes(events: list[WatchEvent]) -> bytes:
@@ -121,7 +122,7 @@ class WatchCall:
                     self._subscription.prefer_local_replicas(is_current)
                     self._subscription.check_relays(silence_seconds_max)
                     self._send_progress_if_quiet()
-                    await asyncio.wait((self._detached,), timeout=progress_seconds / 2)
+                    await wait_for_any(self._detached, timeout=progress_seconds / 2)
             finally:
                 self._subscription.detach()
             reason = self._detached.result()

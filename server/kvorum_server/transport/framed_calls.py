@@ -24,6 +24,7 @@ from kvorum_server.transport.protocol_detector import Opening
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Aborted, Status
 from kvorum_server.transport.tls_policy import PEER_SERVICE
+from kvorum_server.transport.waiting import wait_for_any
 
 Handler: TypeAlias = Callable[[ServicerContext], Awaitable[None]]
 
@@ -152,7 +153,7 @@ class FrameServer:
                 if opening.method in BACKUP_METHODS:
                     # Closing would discard the chunks that a paused client has yet to receive.
                     stream.end()
-                    await asyncio.wait((stream.lost,), timeout=UNREAD_SECONDS_MAX)
+                    await wait_for_any(stream.lost, timeout=UNREAD_SECONDS_MAX)
             await stream.leave()
         finally:
             await stream.close()
@@ -168,7 +169,7 @@ class FrameServer:
             )
         handling = asyncio.ensure_future(handler(call))
         try:
-            await asyncio.wait((handling, stream.lost), return_when=asyncio.FIRST_COMPLETED)
+            await wait_for_any(handling, stream.lost)
         finally:
             handling.cancel()
             await asyncio.wait((handling,))

@@ -16,6 +16,7 @@ from kvorum_server.transport.context import Transport
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.framed_calls import FramedCall
 from kvorum_server.transport.http2.task_call import TaskCall
+from kvorum_server.transport.waiting import wait_for_any
 
 Direct: TypeAlias = Stream | FramedCall | TaskCall
 """The transport types that pass received frames to a callback and can send frames without
@@ -115,7 +116,7 @@ async def drive(
     reader = asyncio.ensure_future(_read(stream, transport, direct))
     writer = asyncio.ensure_future(_write(stream, transport, direct))
     try:
-        await asyncio.wait((reader, writer), return_when=asyncio.FIRST_COMPLETED)
+        await wait_for_any(reader, writer)
         if reader.done() and _error_of(reader) is None:
             await asyncio.wait((writer,))
     finally:

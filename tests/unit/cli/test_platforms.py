@@ -21,7 +21,7 @@ from kvorum_proto.wire.stream import KEEPALIVE, dial
 from tests.kit.local_node import local_node
 
 IMITATE_WINDOWS_SCRIPT = """
-import asyncio, os, signal, socket, sys, time
+import asyncio, os, shutil, signal, socket, sys, time
 import click, rich.console  # on Windows, these libraries load its DLLs
 
 for name in ("fcntl", "resource", "pwd", "grp", "termios", "tty", "uvloop"):

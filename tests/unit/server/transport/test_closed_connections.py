@@ -1,5 +1,6 @@
 """Closed connections are freed without the garbage collector."""
 
+import asyncio
 import gc
 import weakref
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.status import Status
 from kvorum_server.transport.stream_tasks import drive
+from kvorum_server.transport.waiting import wait_for_any
 from tests.kit.cluster import eventually, free_ports
 from tests.unit.server.transport.listener_setup import new_listener
 
@@ -75,3 +77,13 @@ async def test_connection_is_freed_with_its_last_reference(dial, message: bytes)
     finally:
         await listener.close()
     assert not failures
+
+
+async def test_pending_future_does_not_keep_the_task_that_has_waited_for_it() -> None:
+    pending = asyncio.get_running_loop().create_future()
+    task = asyncio.create_task(wait_for_any(pending, timeout=0))
+    await task
+    reference = weakref.ref(task)
+    del task
+    await asyncio.sleep(0)
+    assert (reference(), pending.done()) == (None, False)
