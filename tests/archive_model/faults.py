@@ -18,7 +18,7 @@ from kvorum._archive.objects import show_nothing
 from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
 from tests.simulator.world.scheduler import SECOND
 
-CLOCK_ERRORS = (0.7, 1.5, 5, 30, 90, 3600, 7 * 86_400)
+CLOCK_ERRORS = (0.7, 1.5, 1.5, 5, 5, 15, 30, 90, 3600, 7 * 86_400)
 DAMAGE_ERRORS = (Damaged, NotCovered, InvalidArchive)
 
 
@@ -136,6 +136,8 @@ class Faults:
         self._note = note
         self._excuses = []
         self._damages = []
+        self._restart_us = math.inf
+        self._was_leader_clock_set = False
         self.counts = Counter()
         self.clock_ahead_us = 0
         """The largest error by which both clocks were ahead. It shortens the retention."""
@@ -170,6 +172,13 @@ class Faults:
             await asyncio.sleep(self._chance.choice((0, 5, 20, 40)) * self._chance.random())
             await self._chance.choice(faults)()
 
+    def restart_after_damage(self):
+        """Restart the follower if an object is damaged. Call this after the last fault."""
+        if self._damages:
+            self._restart_us = self._begin("follower: restart after damage")
+            self._followers.kill()
+            self._followers.start()
+
     def _begin(self, name, details=""):
         self.counts[f"fault: {name}"] += 1
         self._note(f"{name} {details}")
@@ -181,7 +190,8 @@ class Faults:
             self._site.kill_node()
             await asyncio.sleep(self._chance.choice((0.5, 3, 25)))
             if snapshot:
-                disk, self._workload.recipes = snapshot
+                disk, states, self._workload.recipes = snapshot
+                self._history.return_to(states)
                 self._site.mount(disk)
             self._site.start_node()
             await self._kv.count()
@@ -192,7 +202,7 @@ class Faults:
     async def _return_to_snapshot(self):
         async with self._workload.turn:
             start_us = self._begin("disk snapshot")
-            snapshot = self._site.snapshot(), self._workload.recipes
+            snapshot = self._site.snapshot(), self._history.snapshot(), self._workload.recipes
         await asyncio.sleep(self._chance.uniform(0, 20))
         if self._chance.random() < 0.3:
             await self._compact()
@@ -207,7 +217,7 @@ class Faults:
     async def _set_clock(self):
         chance, site = self._chance, self._site
         error = chance.choice(CLOCK_ERRORS) * chance.choice((-1, 1))
-        machine = chance.choice(("leader", "follower", "both"))
+        machine = chance.choice(("leader", "leader", "follower", "both", "both"))
         start_us = self._begin(f"wrong clock of {machine}", f"{error} s")
         for seconds, duration in ((error, chance.choice((1, 5, 30))), (0, 0)):
             if machine != "follower":
@@ -220,6 +230,7 @@ class Faults:
         error_us, errors = int(error * SECOND), (NotCovered, InvalidArchive)
         self._excuses.append(Excuse(start_us, site.now_us, errors))
         if machine != "follower":
+            self._was_leader_clock_set = True
             self._excuses.append(Excuse(start_us + error_us, site.now_us + error_us, errors))
         if machine == "both":
             self.clock_ahead_us = max(self.clock_ahead_us, error_us)
@@ -263,13 +274,15 @@ class Faults:
 
     def excuses(self, error, time_us):
         """Return whether a fault explains that a restore of `time_us` has raised `error`."""
+        if isinstance(error, InvalidArchive) and self._damages and self._was_leader_clock_set:
+            return True  # a damaged segment of another run could have any time
         saves = self._store.times("segments")
         bases = self._store.times("bases")
         excuses = list(self._excuses)
         for created_us, damaged_us in self._damages:
-            # The damage affects the chain until the next base.
-            later = [at for at in bases if at > damaged_us]
-            excuses.append(Excuse(created_us, later[0] if later else math.inf, DAMAGE_ERRORS))
+            # The damage affects the chain until the next base, which a restart must save.
+            end_us = min([self._restart_us, *(at for at in bases if at > damaged_us)])
+            excuses.append(Excuse(created_us, end_us, DAMAGE_ERRORS))
         return any(
             isinstance(error, one.errors) and _covers(one, saves, time_us) for one in excuses
         )

@@ -8,6 +8,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import pairwise
 
 from kvorum_proto.wire.backup_file import ItemsBlock
 from kvorum_server.kv.sessions.lease import TIMESTAMP_INTERVAL_MS
@@ -77,9 +78,10 @@ class History:
         manager = self._site.node.manager
         for group, known in self._revisions.items():
             replica = manager.replicas.get(group)
-            if replica is None or replica.is_replaying or replica.machine.unfinished:
+            if replica is None or replica.machine.unfinished:
                 continue
-            if (revision := replica.machine.status().revision) != known:
+            # A restarted node repeats earlier states while it replays its log.
+            if (revision := replica.machine.status().revision) > known:
                 self._revisions[group] = revision
                 self._partitions[group] = _read(manager.view(group))
                 self._record()
@@ -106,6 +108,13 @@ class History:
         """Note that the node was unavailable from `start_us` until now."""
         self._outages.append((start_us, self._site.now_us))
 
+    def snapshot(self):
+        return dict(self._revisions), dict(self._partitions)
+
+    def return_to(self, snapshot):
+        self._revisions, self._partitions = snapshot
+        self._record()
+
     def add_snapshot(self, start_us):
         """Note that the node has returned to its disk snapshot of `start_us`."""
         self._snapshots.append((start_us, self._site.now_us))
@@ -119,14 +128,24 @@ class History:
         The time of an outage, and the time that a disk snapshot has undone, may not count.
         """
         renewals = [at for at in self._renewals[lease] if at <= time_us + COMMIT_US]
-        lasting = [at for at in renewals if not any(a <= at <= b for a, b in self._snapshots)]
-        pauses = [b - a + RESTART_US for a, b in self._outages + self._snapshots if b > renewals[0]]
-        certain = [at for at in lasting if at <= time_us] or renewals[:1]
-        return time_us - renewals[-1] - sum(pauses) - COMMIT_US, time_us - certain[-1] + COMMIT_US
+        pauses = [
+            end_us - start_us + RESTART_US
+            for start_us, end_us in self._outages + self._snapshots
+            if end_us > renewals[0]
+        ]
+        certain = [at for at in renewals if at <= time_us and not self._snapshots_undoing(at)]
+        # The state of a snapshot also stands for the later times that the snapshot has undone.
+        latest_us = dict(self._snapshots).get(time_us, time_us)
+        least_us = time_us - renewals[-1] - sum(pauses)
+        greatest_us = latest_us - (certain[-1] if certain else renewals[0])
+        return least_us - COMMIT_US, greatest_us + COMMIT_US
+
+    def _snapshots_undoing(self, time_us):
+        return [start_us for start_us, end_us in self._snapshots if start_us <= time_us <= end_us]
 
     def with_snapshots(self, instants):
         """Add the time of each disk snapshot that has undone one of `instants`."""
-        return instants + [a for a, b in self._snapshots for at in instants if a <= at <= b]
+        return instants + [one for at in instants for one in self._snapshots_undoing(at)]
 
     def current(self):
         return merged(self._partitions)
@@ -143,6 +162,18 @@ class History:
 
     def change_times(self):
         return sorted(one.since_us for states in self._states.values() for one in states[1:])
+
+    def times_near_clock_errors(self):
+        """Return times that a wrong clock has skipped or repeated, or given to a change."""
+        times = []
+        for (_, before_us), (set_us, error_us) in pairwise(self._clock_errors):
+            times.append(set_us + (error_us + before_us) // 2)
+        for changed_us in self.change_times():
+            # The model is strict only about a time at which the clock was correct.
+            near_us = changed_us + self.clock_error_at(changed_us) * 9 // 10
+            if near_us != changed_us and not self.clock_error_at(max(0, near_us)):
+                times.append(near_us)
+        return times
 
     def clock_error_at(self, time_us):
         position = bisect_right(self._clock_errors, time_us, key=lambda one: one[0]) - 1

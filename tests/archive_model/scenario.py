@@ -123,20 +123,22 @@ class Scenario:
             self._faults.disturb_followers(self._chance.randrange(4)),
             self._faults.disturb_others(self._chance.randrange(7)),
         )
+        self._faults.restart_after_damage()
         await asyncio.sleep(SETTLE_SECONDS)
         await self._stop(work)
         for time_us in self._chance.sample(self._times(), REVERTS):
             await self._check_revert(kv, time_us)
 
     def _times(self):
-        """Return random times. Half of them are close to a change."""
+        """Return random times. Most are close to a change or to a clock error."""
         chance, start_us, end_us = self._chance, self._start_us, self._end_us
         changes = [at for at in self._history.change_times() if start_us < at < end_us]
         times = [chance.randrange(start_us, end_us) for _ in range(TIMES // 2)]
         for changed_us in chance.sample(changes, min(len(changes), TIMES // 2)):
             distance_us = chance.choice((0, chance.randrange(3 * MILLISECOND), 100 * MILLISECOND))
             times.append(max(start_us, changed_us - distance_us))
-        return sorted(times)
+        doubtful = [at for at in self._history.times_near_clock_errors() if start_us < at < end_us]
+        return sorted(times + chance.sample(doubtful, min(len(doubtful), TIMES // 2)))
 
     # --- The checks ---
 
