@@ -1,4 +1,4 @@
-"""Judges disks whose syncs are slow only part of the time. All times are in ticks."""
+"""Detects disks whose syncs are slow only part of the time. All times are in ticks."""
 
 from collections import deque
 from dataclasses import dataclass

@@ -40,7 +40,7 @@ _DESCRIPTIONS = {
     Table.PHASE: "phases of three-phase commits",
     Table.REQUEST: "request ids, so a retry of such a request runs again",
 }
-"""What the operator loses with rows of each table, other than keys and derived data."""
+"""The data that each table holds for the operator, other than keys and derived data."""
 
 
 def touches(holes: Sequence[Hole], space: int, table: Table) -> bool:

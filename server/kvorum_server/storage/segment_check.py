@@ -16,7 +16,7 @@ class SegmentCheck:
     def __init__(self, open_file: Callable[[], DiskFile], number: int, end: int) -> None:
         self.number = number
         self.error = ""
-        """What is wrong with the segment, once ``steps`` is exhausted."""
+        """A description of the corruption, or "". Valid once ``steps`` is exhausted."""
         self._open_file = open_file
         self._end = end
 

@@ -1,4 +1,4 @@
-"""What `doctor` and the metrics report about archives and backups."""
+"""The reports of `doctor` and the metrics about archives and backups."""
 
 import io
 import json
