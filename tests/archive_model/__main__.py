@@ -19,7 +19,7 @@ def main():
     deadline = time.monotonic() + 60 * options.minutes
     seed = options.seed
     counts = Counter()
-    failures = {}
+    failures = 0
     while seed == options.seed or time.monotonic() < deadline:
         try:
             counts += check_seed(seed)
@@ -27,13 +27,12 @@ def main():
             # The timeline of a failure is long, and a seed can be repeated exactly.
             if not failures:
                 traceback.print_exc()
-            failures[seed] = f"{type(error).__name__}: {error}"
+            failures += 1
+            print(f"seed {seed}: {type(error).__name__}: {error}", flush=True)
         seed += 1
     for name, count in sorted(counts.items()):
         print(f"{count:8,} {name}")
-    for failed, violation in failures.items():
-        print(f"seed {failed}: {violation}")
-    print(f"{seed - options.seed} seeds, {len(failures)} failed")
+    print(f"{seed - options.seed} seeds, {failures} failed")
     return bool(failures)
 
 

@@ -86,8 +86,10 @@ class Followers:
             lambda _: nullcontext(show_nothing),
         )
         self.running = []
+        self.start_times = []
 
     def start(self):
+        self.start_times.append(self._site.now_us)
         stop = asyncio.Event()
 
         async def follow(kv):
@@ -136,6 +138,8 @@ class Faults:
         self._note = note
         self._excuses = []
         self._damages = []
+        self._skips = []
+        """The periods that a leader's clock has skipped when it was set forward."""
         self._restart_us = math.inf
         self._was_leader_clock_set = False
         self.counts = Counter()
@@ -232,6 +236,8 @@ class Faults:
         if machine != "follower":
             self._was_leader_clock_set = True
             self._excuses.append(Excuse(start_us + error_us, site.now_us + error_us, errors))
+            if error_us > 0:
+                self._skips.append(Excuse(start_us, start_us + error_us, (InvalidArchive,)))
         if machine == "both":
             self.clock_ahead_us = max(self.clock_ahead_us, error_us)
 
@@ -279,6 +285,14 @@ class Faults:
         saves = self._store.times("segments")
         bases = self._store.times("bases")
         excuses = list(self._excuses)
+        for skip in self._skips:
+            # A new follower cannot distinguish the step from an outage, so it archives the skipped
+            # times. They occur again after the correction.
+            position = bisect_left(saves, skip.start_us)
+            before_us = saves[position - 1] if position else -math.inf
+            after_us = saves[position] if position < len(saves) else math.inf
+            if any(before_us <= at <= after_us for at in self._followers.start_times):
+                excuses.append(skip)
         for created_us, damaged_us in self._damages:
             # The damage affects the chain until the next base, which a restart must save.
             end_us = min([self._restart_us, *(at for at in bases if at > damaged_us)])
