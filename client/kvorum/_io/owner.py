@@ -98,8 +98,10 @@ class Owner:
 
     def is_other_pool_call(self, caller: "Owner") -> bool:
         """Return whether a pool may have given `caller` this owner's thread by chance."""
-        is_other = self.pool_call is not None and self.pool_call is not caller.pool_call
-        return is_other and not self.shares_generator(caller)
+        # The frames of a coroutine or a greenlet do not lead to the pool's.
+        if self.pool_call is None or caller.pool_call is None:
+            return False
+        return self.pool_call is not caller.pool_call and not self.shares_generator(caller)
 
     def shares_thread_or_task(self, caller: "Owner") -> bool:
         if self._task is None:

@@ -27,7 +27,7 @@ class Hold:
         is_block: Whether a `with` block or a decorated call releases the hold.
         is_released: Whether it has been released. A block's hold stays registered until the block
             exits, so that the exit cannot release the hold of another block.
-        is_disowned: Whether `owned` has reported the loss, after which a release may never come.
+        disowned_at: The lock's `acquisitions` when `owned` reported the loss, or None.
         successor: The hold that a child task has acquired after a release inside the block.
     """
 
@@ -37,8 +37,13 @@ class Hold:
     guard: LossGuard
     is_block: bool = False
     is_released: bool = False
-    is_disowned: bool = False
+    disowned_at: int | None = None
     successor: "Hold | None" = None
+
+    @property
+    def is_disowned(self) -> bool:
+        """Whether `owned` has reported the loss, after which a release may never come."""
+        return self.disowned_at is not None
 
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
         """Return whether the owner of this disowned hold makes the call `caller` inside it."""
@@ -83,9 +88,11 @@ class LockState:
     def releasable(self) -> list[Hold]:
         """Return the holds that an unrelated thread or task may release.
 
-        Disowned holds count, because their owner may have left the release to another thread.
+        The owner of a disowned hold may have left its release to another thread. That hold counts
+        only until the next acquisition, or it would absorb every later release.
         """
-        return [hold for hold in list(self.holds) if not (hold.is_released or hold.is_block)]
+        holds = [hold for hold in list(self.holds) if not (hold.is_released or hold.is_block)]
+        return [hold for hold in holds if hold.disowned_at in (None, self.acquisitions)]
 
     def has_rivals(self) -> bool:
         """Return whether the object has unreleased holds of several acquisitions."""
@@ -143,7 +150,7 @@ class Holds:
 
         The hold stays registered for a while, so that a late release does not free another one.
         """
-        hold.is_disowned = True
+        hold.disowned_at = hold.lock.acquisitions
         self._disowned.append(hold)
 
     def related(self, caller: Owner) -> list[Hold]:

@@ -118,8 +118,8 @@ class Lock:
     def owned(self) -> bool:
         """Whether the calling thread or task has acquired this object, and still holds it.
 
-        Once this has reported a loss, the caller need not release the lock, unless the program
-        leaves releases of this object to unrelated threads or tasks.
+        Once this has reported a loss, the caller need not release the lock. Do not combine this
+        with releases of the same object from unrelated threads or tasks.
         """
         caller = Owner.of_caller()
         hold = own_hold(self._related(caller), caller)
