@@ -29,12 +29,12 @@ KEPT = frozenset(
         "Access._readable_revisions ConsensusCore.disconnected GroupRequests._leaders",
         "Leader.followers Leader._not_contacted ReadRounds._acknowledged ReplicaRegistry.retired",
         "MembershipManager._seen MembershipManager._settled MembershipManager._up_to_date",
-        "Fitness LeaderlessGroups._since Requests._own",
+        "DiskSpace._full_since Fitness LeaderlessGroups._since Requests._own",
         "Replica._logged_role Replica._sender_nodes Replica.gone StateCheck._hashes",
         # Caches and samples of a limited size.
         "Access._compiled Auditor._recent Changes._marks ClientStreams._callers",
         "ClientStreams._disconnected Counts LogTimings Marks Retention RowCache TickClock",
-        "LockQueue RecentDeletes UndoHistory._oldest",
+        "DiskSpace._spare_readings LockQueue RecentDeletes UndoHistory._oldest",
         # The data of the last entry or command.
         "LeaseTable._undo_keys Timeline._authors Versions._chunks",
     )
