@@ -1,6 +1,7 @@
 """Logins on a node: issuing tokens and throttling password guesses."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -80,7 +81,9 @@ async def test_login_error_does_not_reveal_whether_user_exists() -> None:
 
 
 @pytest.mark.slow
-async def test_failed_logins_throttle_only_their_source() -> None:
+async def test_failed_logins_throttle_only_their_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Failures expire with time, and a busy machine needs that long to hash the passwords.
+    monkeypatch.setattr("kvorum_server.clients.logins.time", SimpleNamespace(monotonic=lambda: 0.0))
     node = Node()
     for _ in range(2):  # repeated passwords do not count as new guesses
         for number in range(FAILURES_MAX - 1):
