@@ -102,6 +102,7 @@ class Follower:
         self._is_chain_verified = False
         self._damage_by_base: dict[str, str] = {}
         self._earlier_cut: Cut | None = None
+        self._idle_header = SegmentHeader()
         self._keep_us = DEFAULT_KEEP_US
         self._has_delete_failed = False
 
@@ -218,7 +219,10 @@ class Follower:
         except Damaged as damage:
             self._tail = tail.damaged(str(damage))
             return
-        if loss := await self._find_loss(tail.last.header, ends, cut):
+        # An idle step stores no segment, but it shows for how long the partitions have been idle.
+        is_idle = self._idle_header.previous == tail.last.checksum
+        last = self._idle_header if is_idle else tail.last.header
+        if loss := await self._find_loss(last, ends, cut):
             gap = f"the archive has a gap after {time_text(tail.last.header.time_us)}"
             self._tail = replace(tail, problem=f"{loss}, so {gap}")
 
@@ -273,8 +277,9 @@ class Follower:
             if header.since_us != tail.last.header.time_us and not tail.problem:
                 times = f"{time_text(tail.last.header.time_us)} and {time_text(header.time_us)}"
                 self._options.report("warning", f"a clock was set between the saves at {times}")
-        elif self._earlier_cut is None:
-            self._earlier_cut = cut
+        else:
+            self._idle_header = header
+            self._earlier_cut = self._earlier_cut or cut
         await self._reporter.send(cut.time_us, self._keep_us)
         return True
 

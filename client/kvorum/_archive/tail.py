@@ -142,7 +142,9 @@ class Tail:
             for group, before in zip(header.groups, last.groups, strict=True):
                 group.after, group.floor = before.through, before.start
                 if group.through == before.through:
-                    group.idle_since = before.idle_since or group.log_time
+                    # Only `start` is read before the log time.
+                    reached = before if before.start == before.through else group
+                    group.idle_since = before.idle_since or reached.log_time
 
     def _set_base(self, header: SegmentHeader, new: NewBase | None) -> None:
         last = self.last.header

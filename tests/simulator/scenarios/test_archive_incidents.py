@@ -123,6 +123,42 @@ def test_compacted_last_change_without_a_long_outage_leaves_no_gap(run):
     run(program)
 
 
+async def follow_idle(site, follower, seconds):
+    for _ in range(seconds // 10):
+        await asyncio.sleep(10)
+        await site.kv.grant_lease(1)  # stores the log time, from which a restart continues
+        await follower.step()
+
+
+@pytest.mark.parametrize("idle_seconds", [60, 300])
+def test_outage_shorter_than_the_unsaved_idle_time_leaves_no_gap(run, idle_seconds):
+    async def program(cluster, site):
+        await compact(site.kv)
+        follower = await site.follower()
+        await follow_idle(site, follower, idle_seconds)
+        await restart(cluster)
+        await site.write(follower, "1")
+        report = site.report()
+        assert (report.bases, len(report.periods), site.value()) == (1, 1, b"1")
+
+    run(program)
+
+
+def test_disk_snapshot_after_unsaved_idle_time_leaves_a_gap(run):
+    async def program(cluster, site):
+        follower = await site.follower()
+        snapshot = cluster.snapshot()
+        await site.write(follower, "lost")
+        await follow_idle(site, follower, 60)
+        await restart(cluster, snapshot)
+        await site.kv.put("new", "")
+        await compact(site.kv)
+        await follower.step()
+        assert (len(site.report().periods), site.value()) == (2, b"0")
+
+    run(program)
+
+
 def test_time_just_before_a_base_has_its_own_remaining_ttl(run):
     async def program(cluster, site):
         follower = await site.follower()
