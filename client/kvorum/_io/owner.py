@@ -4,7 +4,7 @@ A thread or task alone does not identify it, for two reasons:
 
 - A pool's thread serves one request after another. Frameworks give each request its own
   `contextvars` context, so an acquisition is also recorded in the context. `Executor.submit` does
-  not, so the frame of the submitted call is recorded too.
+  not, so an acquisition that was submitted to a pool may belong to any later call in that thread.
 - A generator can be resumed in any thread, task and context, as a FastAPI dependency is. The
   generator's frame is then the only link between an acquisition and its release.
 """
@@ -14,7 +14,6 @@ import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
-from itertools import pairwise
 from types import FrameType
 from typing import TypeVar
 from weakref import ref
@@ -23,9 +22,6 @@ from kvorum._io.loop_thread import calling_thread, is_for_thread
 from kvorum._io.user_warning import is_in_sdk
 
 T = TypeVar("T")
-
-POOL_FRAMES = 10
-"""The outermost frames among which a pool's loop is found, even if a tracer wraps the thread."""
 
 _recorded: ContextVar[tuple["ref[Owner]", ...]] = ContextVar("kvorum owners", default=())
 """The owners of the acquisitions in this context, including those before it was copied."""
@@ -46,7 +42,7 @@ class Owner:
         "functions",
         "generator",
         "is_retired",
-        "pool_call",
+        "is_submitted",
         "uses_stack",
     )
 
@@ -57,7 +53,8 @@ class Owner:
         self.functions = [frame.f_code for frame in frames]
         """The functions that were running, innermost first."""
         self.generator = next(filter(_is_generator, frames), None)
-        self.pool_call = _pool_call(frames)
+        self.is_submitted = _is_submitted(frames)
+        """Whether a `ThreadPoolExecutor` made the call, directly or through a lambda."""
         self.uses_stack = bool(frames) and _module_of(frames[0]) == "contextlib"
         """Whether an `ExitStack` made the call. Any thread may close a stack."""
         self.blocks_loop = (
@@ -89,19 +86,10 @@ class Owner:
     def retire(self) -> None:
         """Let contexts forget this owner, because its acquisition has failed or was released."""
         self.is_retired = True
-        # A frame keeps the application's variables alive.
-        self.generator = None
-        self.pool_call = None
+        self.generator = None  # a frame keeps the application's variables alive
 
     def shares_generator(self, caller: "Owner") -> bool:
         return self.generator is not None and self.generator is caller.generator
-
-    def is_other_pool_call(self, caller: "Owner") -> bool:
-        """Return whether a pool may have given `caller` this owner's thread by chance."""
-        # The frames of a coroutine or a greenlet do not lead to the pool's.
-        if self.pool_call is None or caller.pool_call is None:
-            return False
-        return self.pool_call is not caller.pool_call and not self.shares_generator(caller)
 
     def shares_thread_or_task(self, caller: "Owner") -> bool:
         if self._task is None:
@@ -126,12 +114,9 @@ def _application_frames() -> list[FrameType]:
     return frames
 
 
-def _pool_call(frames: list[FrameType]) -> FrameType | None:
-    """Return the frame in which a `ThreadPoolExecutor` runs the current work item, if any."""
-    for inner, outer in pairwise(frames[-POOL_FRAMES:]):
-        if outer.f_code.co_name == "_worker" and _module_of(outer) == "concurrent.futures.thread":
-            return inner
-    return None
+def _is_submitted(frames: list[FrameType]) -> bool:
+    caller = next((frame for frame in frames if frame.f_code.co_name != "<lambda>"), None)
+    return caller is not None and _module_of(caller) == "concurrent.futures.thread"
 
 
 def _module_of(frame: FrameType) -> object:

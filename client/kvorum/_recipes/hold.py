@@ -45,6 +45,11 @@ class Hold:
         """Whether `owned` has reported the loss, after which a release may never come."""
         return self.disowned_at is not None
 
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether a pool has run `acquire` for a caller that its thread does not identify."""
+        return self.owner.is_submitted and not self.is_block
+
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
         """Return whether the owner of this disowned hold makes the call `caller` inside it."""
         # Without a release, the hold lasts until the function that acquired it returns or calls
@@ -95,8 +100,9 @@ class LockState:
         return [hold for hold in holds if hold.disowned_at in (None, self.acquisitions)]
 
     def has_rivals(self) -> bool:
-        """Return whether the object has unreleased holds of several acquisitions."""
-        return len({hold.contender for hold in list(self.holds) if not hold.is_released}) > 1
+        """Return whether a lost holder and a valid one may both be using this object."""
+        holds = [*self.claimed(), *self.releasable()]
+        return len({hold.contender.is_held for hold in holds}) > 1
 
     def match_releases(self) -> list[Hold]:
         """Return the holds that `unmatched_releases` must have ended, and subtract their number.

@@ -523,11 +523,9 @@ class Lock:
     def _related(self, caller: Owner) -> list[Hold]:
         holds = self._client.holds.related(caller)
         holds = [hold for hold in holds if hold.lock is self._state and not hold.is_released]
-        if (
-            any(hold.owner.is_other_pool_call(caller) for hold in holds)
-            and self._state.has_rivals()
-        ):
-            return [hold for hold in holds if not hold.owner.is_other_pool_call(caller)]
+        # A pool may give a lost holder the thread that has acquired the lock for its successor.
+        if any(hold.is_anonymous for hold in holds) and self._state.has_rivals():
+            return [hold for hold in holds if not hold.is_anonymous]
         return holds
 
     def _related_blocks(self, caller: Owner) -> list[Hold]:
@@ -539,7 +537,7 @@ class Lock:
         holds = self._client.holds.related(caller)
         holds = [hold for hold in holds if hold.lock.prefix == prefix and not hold.is_released]
         if not self._reentrant:  # a reentrant lock stays with its thread, as an `RLock` does
-            holds = [hold for hold in holds if not hold.owner.is_other_pool_call(caller)]
+            holds = [hold for hold in holds if not hold.is_anonymous]
         return own_hold(holds, caller)
 
     def _exiting(self, caller: Owner) -> Hold | None:

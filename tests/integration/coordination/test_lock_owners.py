@@ -114,6 +114,30 @@ def test_release_after_owned_has_reported_a_loss_keeps_the_successors_lock(
     assert not lock.locked()
 
 
+def test_context_that_moves_between_pool_calls_owns_its_hold_after_a_loss(blocking):
+    """asgiref's `sync_to_async` runs the calls of one request like this."""
+    lock = blocking.lock("carried")
+    blocking.break_lock("carried", in_other_thread(lock.acquire))
+    context = contextvars.Context()
+
+    def in_request(function):
+        return context.run(function)
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(in_request, lock.acquire).result()
+        assert pool.submit(in_request, lambda: lock.owned).result()
+        pool.submit(in_request, lock.release).result()
+    assert not lock.locked()
+
+
+def test_submitted_decorated_call_owns_its_hold_after_a_loss(blocking):
+    lock = blocking.lock("decorated")
+    blocking.break_lock("decorated", lock.acquire())
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(lock(lambda: lock.owned)).result()
+    lock.release()
+
+
 def test_unrelated_releases_free_one_permit_each(blocking):
     permit = blocking.semaphore("pool", permits=2).permit()
     in_other_thread(permit.acquire)
