@@ -119,7 +119,8 @@ def force_new_cluster(
             )
         old = Bootstrap.FromString(state.bootstrap)
         salvage = None
-        if report.is_clean and not any(replica.state_lost for replica in check.replicas.values()):
+        has_lost_state = any(replica.state_lost for replica in check.replicas.values())
+        if report.is_clean and not has_lost_state and not donors:
             engine = stack.enter_context(state_of(data))
         else:
             salvage = stack.enter_context(salvaged(data, check, old, donors))
@@ -460,7 +461,7 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
         torn.append(f"and {len(survivor_state.transactions) - len(torn)} transactions more")
     unreadable = [
         "",
-        "UNREADABLE DATA IS LOST, and later log entries are applied as if it had never existed:",
+        "UNREADABLE DATA IS LOST:",
         *(f"  {line}" for line in survivor_state.unreadable),
         "To copy it from other nodes, run this command again with --also DIRECTORY for each.",
     ]

@@ -12,6 +12,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from google.protobuf.message import Message
+
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.cluster_limits import LIMITS_ROW
 from kvorum_server.config import Config
@@ -23,6 +25,7 @@ from kvorum_server.offline.replay import rows_at
 from kvorum_server.offline.report import Findings
 from kvorum_server.offline.row_check import RowCheck
 from kvorum_server.offline.stopped_node import stopped_node, write_records
+from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import (
     ENGINE_FILE,
     STATE_DIRECTORY,
@@ -42,6 +45,7 @@ from kvorum_server.storage.lost_state import (
     stored_meta,
 )
 from kvorum_server.storage.record import (
+    EntriesAppended,
     HardStateChanged,
     Record,
     SnapshotInstalled,
@@ -52,7 +56,7 @@ from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import HIDDEN, SWEEP, DamagedRows, MetaRow, Table
 from kvorum_server.storage.state_files import mirrored_without_torn_tail
-from kvorum_server.types import CATALOG_GROUP, GroupId, HardState, SnapshotMeta
+from kvorum_server.types import CATALOG_GROUP, EntryKind, GroupId, HardState, SnapshotMeta
 
 REMEDY = (
     "nothing was changed; name other nodes' directories with --also, choose another surviving "
@@ -82,6 +86,7 @@ def salvaged(
     """
     with ExitStack() as stack:
         copies = _copies_in(data, check, stack)
+        logs = list(check.replicas.values())
         for donor in dict.fromkeys(path.resolve() for path in donors):
             if donor == data.resolve():
                 continue
@@ -90,12 +95,32 @@ def salvaged(
             if donor_bootstrap.cluster_id != bootstrap.cluster_id:
                 raise ToolError(f"{donor} belongs to another cluster than {data}; check --also")
             copies += _copies_in(donor, log, stack)
+            logs += log.replicas.values()
         staging = stack.enter_context(tempfile.TemporaryDirectory(prefix="salvage-", dir=data))
         engine = stack.enter_context(closing(RocksEngine(Path(staging), Config())))
         salvage = Salvage(data, check, bootstrap, engine)
         for group, replica in sorted(check.replicas.items()):
-            salvage.add(replica, [copy for copy in copies if copy.replica.group == group])
+            newest = max((log for log in logs if log.group == group), key=_end_of)
+            salvage.add(replica, newest, [copy for copy in copies if copy.replica.group == group])
+        for group in sorted({log.group for log in logs} - check.replicas.keys()):
+            salvage.losses.append(f"group {group}: all keys, because {data} has no replica of it")
         yield salvage
+
+
+def _end_of(log: RecoveredReplica) -> tuple[int, int]:
+    """Return the last term and index. The greatest log has every committed entry of the others."""
+    index, term = log.log_start
+    return (log.entries[-1].term, log.entries[-1].index) if log.entries else (term, index)
+
+
+def _keys_in(message: Message) -> Iterator[bytes]:
+    """Yield every key that the command `message` names."""
+    for field, value in message.ListFields():
+        if field.name == "key" and isinstance(value, bytes):
+            yield value
+        elif field.message_type is not None:
+            for part in [value] if isinstance(value, Message) else value:
+                yield from _keys_in(part)
 
 
 def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
@@ -133,11 +158,21 @@ class Salvage:
             (replica.space for replica in check.replicas.values()), default=0
         )
 
-    def add(self, replica: RecoveredReplica, copies: list[_Copy]) -> None:
-        """Assemble the state of `replica` from `copies`, or raise ToolError."""
+    def add(self, replica: RecoveredReplica, newest: RecoveredReplica, copies: list[_Copy]) -> None:
+        """Assemble the state of `replica` from `copies`, and continue it with the log `newest`.
+
+        Raise ToolError if no valid state results.
+        """
+        earlier_losses = len(self.losses)
         # A complete log is replayed, which needs no stored row.
-        meta = None if has_whole_log(replica) else self._assemble(replica, copies)
+        is_replayed = has_whole_log(replica) and has_whole_log(newest)
+        meta = None if is_replayed else self._assemble(replica, copies)
+        has_lost_rows = len(self.losses) > earlier_losses
         rebuilt = self._adopt(replica, meta)
+        if _end_of(newest) > _end_of(rebuilt):
+            rebuilt = self._extend(rebuilt, meta, newest)
+        if has_lost_rows:
+            self._report_replayed_keys(rebuilt)
         findings = Findings()
         RowCheck(self.engine, rebuilt, findings).run(lambda _: None)
         if findings.kept:
@@ -168,17 +203,51 @@ class Salvage:
             entries=[],
         )
 
+    def _extend(
+        self, replica: RecoveredReplica, meta: MetaRow | None, newest: RecoveredReplica
+    ) -> RecoveredReplica:
+        """Return `replica` with the entries of `newest` in place of its unapplied ones."""
+        index = replica.checkpoint_index
+        if meta is not None and not is_in_log(meta, newest):
+            self.losses.append(f"group {replica.group}: entries after {index} in other directories")
+            return replica
+        place = replica.group, replica.replica
+        entries = newest.entries[index - newest.log_start[0] :]
+        hard_state = replica.hard_state
+        if hard_state.term < entries[-1].term:
+            hard_state = HardState(entries[-1].term, commit=hard_state.commit)
+        self._records.append(HardStateChanged(*place, hard_state))
+        self._records.append(EntriesAppended(*place, tuple(entries)))
+        applied = replica.entries[: index - replica.log_start[0]]
+        return replace(replica, hard_state=hard_state, entries=applied + entries)
+
+    def _report_replayed_keys(self, replica: RecoveredReplica) -> None:
+        """Name the keys whose commands run again on a state that lacks rows.
+
+        The log has no outcomes. A command that meets a lost key can get another one, which shifts
+        the later revisions and so fails later comparisons of other keys.
+        """
+        keys: set[bytes] = set()
+        for entry in replica.entries[replica.checkpoint_index - replica.log_start[0] :]:
+            if entry.kind is EntryKind.COMMANDS:
+                for command in parse_batch(entry.payload):
+                    keys.update(_keys_in(command))
+        if keys:
+            names = ", ".join(repr(key.decode(errors="backslashreplace")) for key in sorted(keys))
+            self.losses.append(f"group {replica.group}: possibly the latest writes to {names}")
+
     def install(self, disk: FileDisk) -> list[Record]:
         """Move the states into the node's database. Return the records that make them count.
 
-        Until those are written, the node counts as rebuilding and the salvage can be repeated.
+        Until those are written, the salvage can be repeated from the quarantined database.
         """
         replicas = self._check.replicas.values()
-        write_records(disk, [StateLost(replica.group, replica.replica) for replica in replicas])
         state = self._data / STATE_DIRECTORY
         if state.is_dir() and any(state.iterdir()):
             reason = recorded_corruption(state) or "`kvorum-server recover` has replaced this state"
             quarantine_state(self._data, EarlierDamage(reason))
+        # Only now, because a node deletes the rows of lost states from its current database.
+        write_records(disk, [StateLost(replica.group, replica.replica) for replica in replicas])
         make_state_directory(self._data, self._check.reading.state.identity)
         with closing(RocksEngine(state, Config())) as engine:
             for replica in replicas:

@@ -2,7 +2,9 @@
 
 import ast
 import asyncio
+import errno
 import io
+import os
 import random
 import re
 import shutil
@@ -131,6 +133,21 @@ async def test_recover_with_all_damaged_directories_loses_nothing(tmp_path):
             assert await kv.get("late")
 
 
+async def test_recover_keeps_the_writes_that_only_the_logs_of_other_nodes_have(tmp_path):
+    async with running_cluster(tmp_path, options=OPTIONS) as cluster:
+        await fill(cluster)
+        first, *others = cluster.nodes
+        first.kill()
+        async with cluster.client() as kv:
+            await kv.put("late", "")
+        for node in others:
+            node.kill()
+        recover(first.data, donors=[node.data for node in others])
+        first.start()
+        async with cluster.client() as kv:
+            assert await kv.get("late")
+
+
 async def test_restart_takes_back_a_quarantined_state_that_is_readable_again(tmp_path):
     async with running_cluster(tmp_path, options=OPTIONS) as cluster:
         await quarantine_everywhere(cluster)
@@ -219,6 +236,32 @@ def test_salvage_of_an_intact_state_keeps_its_revision_and_leaves_no_file(single
             partition = partition_of(salvage.engine, bootstrap, check.replicas[1])
             assert (salvage.losses, partition.status().revision > len(KEYS)) == ([], True)
     assert set(node.data.rglob("*")) == before
+
+
+async def test_salvage_names_the_keys_whose_commands_run_again(single):
+    (node,) = single.nodes
+    node.start()
+    async with single.client() as kv:
+        await kv.put("balance", "1")
+    node.kill()
+    flip(node.data, KEYS[100])
+    assert "possibly the latest writes to 'balance'" in recover(node.data, may_lose_rows=True)
+
+
+async def test_salvage_can_be_repeated_after_a_failed_move(single, monkeypatch):
+    (node,) = single.nodes
+    flip(node.data, KEYS[100])
+
+    def fail(*_):
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "rename", fail)
+        with pytest.raises(OSError, match="Read-only"):
+            recover(node.data, may_lose_rows=True)
+    recover(node.data, may_lose_rows=True)
+    node.start()
+    assert KEYS[0] in await stored_keys(single)
 
 
 @pytest.mark.parametrize("seed", range(6))
