@@ -115,8 +115,11 @@ def _application_frames() -> list[FrameType]:
 
 
 def _is_submitted(frames: list[FrameType]) -> bool:
-    caller = next((frame for frame in frames if frame.f_code.co_name != "<lambda>"), None)
-    return caller is not None and _module_of(caller) == "concurrent.futures.thread"
+    # An unfinished generator would swallow a signal handler's exception when it is finalized.
+    for frame in frames:
+        if frame.f_code.co_name != "<lambda>":
+            return _module_of(frame) == "concurrent.futures.thread"
+    return False
 
 
 def _module_of(frame: FrameType) -> object:
