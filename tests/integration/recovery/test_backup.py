@@ -302,7 +302,7 @@ async def test_restored_nodes_form_a_cluster_only_with_the_same_token(
         cluster.end()
 
 
-async def test_backup_fails_when_its_source_dies_and_a_retry_succeeds(
+async def test_backup_fails_when_its_chosen_source_dies_and_a_retry_succeeds(
     tmp_path: Path,
 ) -> None:
     assert STEP_SECONDS_MIN > 10
@@ -315,7 +315,7 @@ async def test_backup_fails_when_its_source_dies_and_a_retry_succeeds(
                 leader.kill()
 
         with pytest.raises(Unavailable, match=r"start (it|the backup) again"):
-            await kv.backup(io.BytesIO(), progress=kill)
+            await kv.backup(io.BytesIO(), source=leader.name, progress=kill)
         with pytest.raises(Unavailable, match=f"{leader.name} does not respond"):
             await kv.backup(io.BytesIO(), source=leader.name)
         assert (await kv.backup(io.BytesIO())).items == 151
