@@ -536,7 +536,8 @@ class Lock:
         """Return the caller's hold in the wait queue `prefix`, through any `Lock` object."""
         holds = self._client.holds.related(caller)
         holds = [hold for hold in holds if hold.lock.prefix == prefix and not hold.is_released]
-        if not self._reentrant:  # a reentrant lock stays with its thread, as an `RLock` does
+        # A pool's thread may now serve another caller, but a reentrant lock stays with its thread.
+        if not self._reentrant:
             holds = [hold for hold in holds if not hold.is_anonymous]
         return own_hold(holds, caller)
 

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from kvorum_proto.levels import FEATURE_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL, INITIAL_LEVEL
 from kvorum_server.offline.report import Findings
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import LOG_DIRECTORY
@@ -123,6 +123,16 @@ class LogCheck:
                     f"write) of {len(torn)} bytes that were never acknowledged; the next start "
                     "truncates it"
                 )
+
+
+def last_entry(replica: RecoveredReplica) -> Entry:
+    """Return the last log entry of `replica`. If compaction has left its log empty, return a no-op
+    entry with the index and term of the last compacted entry.
+    """
+    if replica.entries:
+        return replica.entries[-1]
+    index, term = replica.log_start
+    return Entry(index, term, EntryKind.NO_OP, replica.log_start_stamp, INITIAL_LEVEL, b"")
 
 
 def newest_configuration(replica: RecoveredReplica) -> Configuration:

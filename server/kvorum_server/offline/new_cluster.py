@@ -3,9 +3,8 @@
 After a majority is lost permanently, the cluster cannot commit or elect, because a survivor cannot
 know what the other nodes acknowledged. This tool makes the survivor the only voter of every group
 by appending a configuration entry in a new term. On its next start, the node elects itself and
-commits its whole log. Writes that only the lost nodes had are lost. The data of several survivors
-cannot be merged; choose the one with the most data. A survivor's corrupt state is salvaged first
-(see ``salvage.py``).
+commits its whole log. Writes that only the lost nodes had are lost. If the survivor's state is
+corrupt, or other directories are given, ``salvage.py`` first assembles the best state and log.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -27,13 +26,13 @@ from kvorum_proto.command_pb2 import (
     TransactionInfo,
     TransactionsQuery,
 )
-from kvorum_proto.levels import FEATURE_LEVEL, INITIAL_LEVEL
+from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
-from kvorum_server.offline.log_check import LogCheck, newest_configuration
+from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
 from kvorum_server.offline.replay import catalog_of, partition_of
 from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import stopped_node, write_records
@@ -352,7 +351,7 @@ def recovery(
     # This is the index of the command that is appended to the catalog below. It becomes the version
     # of every new configuration. A leader changes no members while its catalog is older than that
     # version, so it cannot add the lost nodes back.
-    forget = _end_of(replicas[CATALOG_GROUP]).index + 2
+    forget = last_entry(replicas[CATALOG_GROUP]).index + 2
     commands = {
         CATALOG_GROUP: (
             Submission(recover_cluster=RecoverCluster(survivor=survivor, groups=sorted(replicas))),
@@ -413,7 +412,7 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
 
     `version` is the version number of the new configuration.
     """
-    end, before = _end_of(replica), newest_configuration(replica)
+    end, before = last_entry(replica), newest_configuration(replica)
     # Configuration versions are indexes in the log of the cluster's metadata group. `version` must
     # be the index of the entry that removes the lost nodes.
     #
@@ -433,16 +432,6 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
     return Entry(
         end.index + 1, term, EntryKind.CONFIGURATION, end.stamp, end.level, configuration.encode()
     )
-
-
-def _end_of(replica: RecoveredReplica) -> Entry:
-    """Return the last log entry of `replica`. If compaction has left its log empty, return a no-op
-    entry with the index and term of the last compacted entry.
-    """
-    if replica.entries:
-        return replica.entries[-1]
-    index, term = replica.log_start
-    return Entry(index, term, EntryKind.NO_OP, replica.log_start_stamp, INITIAL_LEVEL, b"")
 
 
 # --- Operator warning ---

@@ -19,7 +19,7 @@ from kvorum_server.cluster_limits import LIMITS_ROW
 from kvorum_server.config import Config
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.holes import Hole, readable_rows
-from kvorum_server.offline.log_check import LogCheck, newest_configuration
+from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
 from kvorum_server.offline.partial_state import PartialState, Row, touches
 from kvorum_server.offline.replay import rows_at
 from kvorum_server.offline.report import Findings
@@ -100,17 +100,17 @@ def salvaged(
         engine = stack.enter_context(closing(RocksEngine(Path(staging), Config())))
         salvage = Salvage(data, check, bootstrap, engine)
         for group, replica in sorted(check.replicas.items()):
-            newest = max((log for log in logs if log.group == group), key=_end_of)
+            newest = max((log for log in logs if log.group == group), key=_recency)
             salvage.add(replica, newest, [copy for copy in copies if copy.replica.group == group])
         for group in sorted({log.group for log in logs} - check.replicas.keys()):
             salvage.losses.append(f"group {group}: all keys, because {data} has no replica of it")
         yield salvage
 
 
-def _end_of(log: RecoveredReplica) -> tuple[int, int]:
+def _recency(log: RecoveredReplica) -> tuple[int, int]:
     """Return the last term and index. The greatest log has every committed entry of the others."""
-    index, term = log.log_start
-    return (log.entries[-1].term, log.entries[-1].index) if log.entries else (term, index)
+    last = last_entry(log)
+    return last.term, last.index
 
 
 def _keys_in(message: Message) -> Iterator[bytes]:
@@ -169,7 +169,7 @@ class Salvage:
         meta = None if is_replayed else self._assemble(replica, copies)
         has_lost_rows = len(self.losses) > earlier_losses
         rebuilt = self._adopt(replica, meta)
-        if _end_of(newest) > _end_of(rebuilt):
+        if _recency(newest) > _recency(rebuilt):
             rebuilt = self._extend(rebuilt, meta, newest)
         if has_lost_rows:
             self._report_replayed_keys(rebuilt)
