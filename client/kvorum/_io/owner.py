@@ -4,15 +4,18 @@ A thread or task alone does not identify it, for two reasons:
 
 - A pool's thread serves one request after another. Frameworks give each request its own
   `contextvars` context, so an acquisition is also recorded in the context. `Executor.submit` does
-  not, so an acquisition that was submitted to a pool may belong to any later call in that thread.
+  not, so an acquisition that outlives its submitted call may belong to any later call in that
+  thread.
 - A generator can be resumed in any thread, task and context, as a FastAPI dependency is. The
   generator's frame is then the only link between an acquisition and its release.
 """
 
 import asyncio
+import gc
 import sys
+import threading
 from collections.abc import Callable
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
 from typing import TypeVar
@@ -36,13 +39,13 @@ class Owner:
 
     __slots__ = (
         "__weakref__",
+        "_pool_call",
         "_task",
         "_thread",
         "blocks_loop",
         "functions",
         "generator",
         "is_retired",
-        "is_submitted",
         "uses_stack",
     )
 
@@ -53,8 +56,7 @@ class Owner:
         self.functions = [frame.f_code for frame in frames]
         """The functions that were running, innermost first."""
         self.generator = next(filter(_is_generator, frames), None)
-        self.is_submitted = _is_submitted(frames)
-        """Whether a `ThreadPoolExecutor` made the call, directly or through a lambda."""
+        self._pool_call = _pool_call(frames)
         self.uses_stack = bool(frames) and _module_of(frames[0]) == "contextlib"
         """Whether an `ExitStack` made the call. Any thread may close a stack."""
         self.blocks_loop = (
@@ -86,7 +88,23 @@ class Owner:
     def retire(self) -> None:
         """Let contexts forget this owner, because its acquisition has failed or was released."""
         self.is_retired = True
-        self.generator = None  # a frame keeps the application's variables alive
+        # A frame keeps the application's variables alive.
+        self.generator = None
+        self._pool_call = None
+
+    def has_left_pool(self) -> bool:
+        """Return whether this owner was a submitted call that has returned.
+
+        Its thread and that thread's context then serve other callers.
+        """
+        frame = self._pool_call
+        if frame is None:
+            return False
+        try:
+            frame.clear()
+        except RuntimeError:  # the frame is still running
+            return False
+        return True
 
     def shares_generator(self, caller: "Owner") -> bool:
         return self.generator is not None and self.generator is caller.generator
@@ -114,11 +132,29 @@ def _application_frames() -> list[FrameType]:
     return frames
 
 
-def _is_submitted(frames: list[FrameType]) -> bool:
+def _pool_call(frames: list[FrameType]) -> FrameType | None:
+    """Return the frame of the `ThreadPoolExecutor` call, unless that has a context of its own."""
     # An unfinished generator would swallow a signal handler's exception when it is finalized.
     for frame in frames:
-        if frame.f_code.co_name != "<lambda>":
-            return _module_of(frame) == "concurrent.futures.thread"
+        if _module_of(frame) == "concurrent.futures.thread":
+            return frame if _is_in_thread_context() else None
+    return None
+
+
+def _is_in_thread_context() -> bool:
+    """Return whether the current context is the one with which this thread started."""
+    # `contextvars` offers only copies of the current context, but a token refers to the original.
+    token = _recorded.set(_recorded.get())
+    for context in gc.get_referents(token):
+        if not isinstance(context, Context):
+            continue
+        if sys.version_info >= (3, 14):
+            return context is getattr(threading.current_thread(), "_context", None)
+        try:
+            context.run(int)
+        except RuntimeError:  # `Context.run` has entered it, which it never does for a thread's
+            return False
+        return True
     return False
 
 

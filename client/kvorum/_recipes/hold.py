@@ -45,10 +45,9 @@ class Hold:
         """Whether `owned` has reported the loss, after which a release may never come."""
         return self.disowned_at is not None
 
-    @property
-    def is_anonymous(self) -> bool:
-        """Whether a pool has run `acquire` for a caller that its thread does not identify."""
-        return self.owner.is_submitted and not self.is_block
+    def is_anonymous(self, caller: Owner) -> bool:
+        """Return whether `caller` may be related to this hold only by the chance of a pool."""
+        return self.owner.has_left_pool() and not self.owner.shares_generator(caller)
 
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
         """Return whether the owner of this disowned hold makes the call `caller` inside it."""

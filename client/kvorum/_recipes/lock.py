@@ -524,8 +524,8 @@ class Lock:
         holds = self._client.holds.related(caller)
         holds = [hold for hold in holds if hold.lock is self._state and not hold.is_released]
         # A pool may give a lost holder the thread that has acquired the lock for its successor.
-        if any(hold.is_anonymous for hold in holds) and self._state.has_rivals():
-            return [hold for hold in holds if not hold.is_anonymous]
+        if any(hold.is_anonymous(caller) for hold in holds) and self._state.has_rivals():
+            return [hold for hold in holds if not hold.is_anonymous(caller)]
         return holds
 
     def _related_blocks(self, caller: Owner) -> list[Hold]:
@@ -538,7 +538,7 @@ class Lock:
         holds = [hold for hold in holds if hold.lock.prefix == prefix and not hold.is_released]
         # A pool's thread may now serve another caller, but a reentrant lock stays with its thread.
         if not self._reentrant:
-            holds = [hold for hold in holds if not hold.is_anonymous]
+            holds = [hold for hold in holds if not hold.is_anonymous(caller)]
         return own_hold(holds, caller)
 
     def _exiting(self, caller: Owner) -> Hold | None:

@@ -81,11 +81,24 @@ def test_release_for_the_successor_does_not_hide_the_loss(blocking, is_loss_know
     assert not lock.locked()
 
 
-def test_pool_thread_of_the_successor_does_not_lend_its_hold(blocking):
+def in_copied_context(function, *arguments, **options):
+    return contextvars.copy_context().run(function, *arguments, **options)
+
+
+def acquire_in_function(lock):
+    return lock.acquire()
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+@pytest.mark.parametrize("is_same_thread", [False, True])
+def test_pool_thread_of_the_successor_does_not_lend_its_hold(blocking, is_wrapped, is_same_thread):
     lock = blocking.lock("pooled")
-    with ThreadPoolExecutor(1) as pool:
-        blocking.break_lock("pooled", pool.submit(lock.acquire).result())
-        pool.submit(lock.acquire).result()
+    acquire = functools.partial(acquire_in_function, lock) if is_wrapped else lock.acquire
+    with ThreadPoolExecutor(1) as pool, ThreadPoolExecutor(1) as other:
+        blocking.break_lock("pooled", (pool if is_same_thread else other).submit(acquire).result())
+        pool.submit(acquire).result()
+        with pytest.raises(LockLost):
+            pool.submit(in_copied_context, blocking.put, "k", "late", holding=lock).result()
         with pytest.raises(LockLost):
             pool.submit(blocking.put, "k", "late", holding=lock).result()
         with pytest.warns(UserWarning, match="several acquisitions"):
@@ -128,6 +141,41 @@ def test_context_that_moves_between_pool_calls_owns_its_hold_after_a_loss(blocki
         assert pool.submit(in_request, lambda: lock.owned).result()
         pool.submit(in_request, lock.release).result()
     assert not lock.locked()
+
+
+def test_block_entered_in_a_pool_does_not_lend_its_hold_after_a_loss(blocking):
+    lock = blocking.lock("entered")
+    blocking.break_lock("entered", in_other_thread(lock.acquire))
+
+    def steps():
+        with lock:
+            yield
+            assert lock.owned
+            blocking.put("k", "successor", holding=lock)
+
+    successor = steps()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(next, successor).result()
+        with pytest.raises(LockLost):
+            pool.submit(blocking.put, "k", "late", holding=lock).result()
+        pool.submit(list, successor).result()
+    assert blocking.get("k").value == b"successor"
+    lock.release()
+
+
+def test_submitted_call_owns_its_acquisition_until_it_returns(blocking):
+    lock = blocking.lock("running")
+    blocking.break_lock("running", lock.acquire())
+
+    def work():
+        acquire_in_function(lock)
+        blocking.put("k", "successor", holding=lock)
+        lock.release()
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(work).result()
+    assert not lock.locked()
+    lock.release()
 
 
 def test_submitted_decorated_call_owns_its_hold_after_a_loss(blocking):
