@@ -41,7 +41,7 @@ PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
 FLOOD_TESTS   := tests/integration/capacity/test_grpc_bounds.py
 CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract
-PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak tests/unit docs/examples
+PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/power_loss tests/deploy tests/soak tests/unit docs/examples
 # `make test` collects only these paths, which cover each main mechanism. `make test-medium` collects
 # all others, so a new file needs no entry here. Both omit the tests marked slow.
 QUICK_TESTS   := tests/scripts tests/contract tests/unit/proto \
@@ -287,8 +287,9 @@ hints: $(INSTALLED) ## Refresh the seed that the tests try first for each mutant
 	@$(BIN)/python -m tests.simulator.mutants.hints $(ARGS)
 
 .PHONY: chaos
-chaos: $(INSTALLED) ## Inject faults into real nodes in network namespaces; needs root (ARGS="--minutes 60 --nodes 5")
+chaos: $(INSTALLED) ## Inject network faults and power losses into real nodes; needs root (ARGS="--minutes 60 --nodes 5")
 	@$(BIN)/python -m tests.chaos $(ARGS)
+	@$(if $(ARGS),,$(BIN)/python -m tests.power_loss)
 
 ifneq ($(KVORUM_COMPILE),0)
 soak: $(BUILT)

@@ -13,13 +13,14 @@ from pathlib import Path
 from bench.crowd import PASSWORD, put_fails
 from bench.large import Results
 from bench.ratios import Row
-from bench.storage import compile_library
 from kvorum import TLS, AsyncClient, KvorumError
 from tests.chaos import network
 from tests.chaos.topology import NetworkFaults
 from tests.kit.certificates import Authority
 from tests.kit.cluster import Cluster, Location, eventually, loopback
+from tests.kit.preload import compile_library
 
+SLOW_SYNCS = Path(__file__).with_name("slow_syncs.c")
 ROWS = (
     Row("kill-clients", "kill", 1000, "certificate"),
     Row("kill-locks", "kill", 200, "password"),
@@ -67,7 +68,7 @@ async def _run(directory: Path, row: Row, clients: int) -> dict[str, float]:
             network.enter(net.topology.namespace("client"))
             locations = [net.location(name) for name in NAMES]
         elif row.operation in SYNC_SECONDS:
-            preload = f"LD_PRELOAD={compile_library('slow_syncs.c', directory)}"
+            preload = f"LD_PRELOAD={compile_library(SLOW_SYNCS, directory)}"
             locations = [
                 Location(one.address, ("env", preload, f"SYNC_DELAY={directory / name}.delay"))
                 for name, one in zip(NAMES, locations, strict=True)

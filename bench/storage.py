@@ -9,14 +9,11 @@ Each round uses a new cluster. A baseline runs only the load and the addition of
 """
 
 import asyncio
-import contextlib
-import os
 import random
 import re
 import shutil
-import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 from bench import large
@@ -24,8 +21,10 @@ from bench.large import TIMEOUT_SECONDS, VALUE_BYTES, Results
 from bench.load import cpu_seconds, written_bytes
 from kvorum_server.config import GIB
 from tests.kit.cluster import Cluster, NodeProcess, loopback
+from tests.kit.preload import preloading
 
 OPTIONS = ("--snapshot-bytes-per-second", "1GiB")
+SLOW_READS = Path(__file__).with_name("slow_reads.c")
 GROUP = 1
 COLD_GETS = 1500
 POLL_SECONDS = 0.1
@@ -121,7 +120,7 @@ async def _add_member(cluster: Cluster) -> dict[str, float]:
 
 
 async def _get_cold_keys(cluster: Cluster, keys: int) -> dict[str, float]:
-    with _slow_reads(cluster.nodes[0].data.parent):
+    with preloading(SLOW_READS, cluster.nodes[0].data.parent):
         await _restart(cluster)
     leader, pauses = await cluster.leader(), []
     wanted = [large.key(number) for number in random.sample(range(keys), min(keys, COLD_GETS))]
@@ -166,25 +165,6 @@ async def _miss_writes(cluster: Cluster, keys: int) -> dict[str, float]:
         "catch-up, CPU seconds of the leader": cpu_seconds(leader.pid) - cpu,
         "catch-up, CPU seconds of the follower": cpu_seconds(follower.pid),
     }
-
-
-def compile_library(name: str, directory: Path) -> Path:
-    """Compile the C file `name` of this package into `directory`, for use with LD_PRELOAD."""
-    if shutil.which("cc") is None:
-        raise SystemExit("the benchmark needs a C compiler; install one as 'cc'")
-    library, source = (directory / name).with_suffix(".so"), Path(__file__).with_name(name)
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
-    return library
-
-
-@contextlib.contextmanager
-def _slow_reads(directory: Path) -> Iterator[None]:
-    """Add 1 ms to the reads of the nodes that start during the block."""
-    os.environ["LD_PRELOAD"] = str(compile_library("slow_reads.c", directory))
-    try:
-        yield
-    finally:
-        del os.environ["LD_PRELOAD"]
 
 
 async def _restart(cluster: Cluster) -> None:

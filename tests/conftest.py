@@ -34,6 +34,7 @@ SLOW_PATHS = (
     "tests/chaos/",
     "tests/deploy/",
     "tests/etcd/",
+    "tests/power_loss/",
     "tests/simulator/mutants/",
     "tests/simulator/scenarios/",
     "tests/simulator/test_campaign.py",

@@ -115,6 +115,8 @@ class NodeProcess:
         self._arguments = list(arguments)
         self.modules: Path | None = None
         """The module directory of the release to run, or None for the current code."""
+        self.variables: dict[str, str] = {}
+        """Additional environment variables."""
         self._process: subprocess.Popen[bytes] | Forked | None = None
 
     def start(self, *extra_arguments: str) -> None:
@@ -138,7 +140,7 @@ class NodeProcess:
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")
         }
-        return inherited | {"PYTHONPATH": python_path(self.modules)}
+        return inherited | {"PYTHONPATH": python_path(self.modules)} | self.variables
 
     @property
     def running(self) -> bool:

@@ -12,6 +12,7 @@ INSTALLED_BY_CI = Path(__file__).resolve().parents[2] / "build" / "programs" / "
 
 CONDA = "micromamba install -c conda-forge"
 INSTALL_COMMANDS = {
+    "cc": "apt-get install gcc",
     "coredns": f"{CONDA} coredns",
     "etcd": "apt-get install etcd-server",
     "etcdctl": "apt-get install etcd-client",
