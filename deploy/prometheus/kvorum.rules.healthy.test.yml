@@ -41,6 +41,8 @@ tests:
       # Every scrape sees transactions in flight. One client crashes, and its transaction times out.
       - {series: 'kvorum_group_transactions{job="kvorum", instance="n1", group="1"}', values: "40x120"}
       - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n1", group="1"}', values: "0.02x60 15 61 0.02x60"}
+      # A million keys expire together.
+      - {series: 'kvorum_group_expiry_lag_seconds{job="kvorum", instance="n1", group="1"}', values: "0.02x60 60+60x3 0.02x60"}
       - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.05x30 0.4 0.05 0.9 0.3 0.05x90"}
       - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="busy"}', values: "0x60 5000x60"}
       - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="not_leader"}', values: "0+600x120"}

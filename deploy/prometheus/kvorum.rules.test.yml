@@ -284,6 +284,18 @@ tests:
       - {expr: *now, eval_time: 2m, exp_samples: []}
       - {expr: *now, eval_time: 3h36m, exp_samples: []}
 
+  - name: expiry lags for hours, also after a change of leader
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_group_expiry_lag_seconds{job="kvorum", instance="n1", group="1"}', values: "0+30x100 0x133"}
+      - {series: 'kvorum_group_expiry_lag_seconds{job="kvorum", instance="n2", group="1"}', values: "0x100 3000x113 0x20"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumExpiryLags", severity="warning", job="kvorum"}', value: 1}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
+
   - name: an overloaded node stalls in most scrapes, and rejects requests and connections
     interval: 1m
     input_series:

@@ -379,6 +379,16 @@ groups:
 
   - name: kvorum.load
     rules:
+      - alert: KvorumExpiryLags
+        expr: max by (job) (kvorum_group_expiry_lag_seconds) > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keys in {{ $labels.job }} expire {{ $value | humanizeDuration }} late"
+          description: >-
+            Scans and watches still show these keys, and writers of new keys with a TTL are slowed
+            down. Spread the deadlines, or write fewer such keys.
+          manual: docs/operate/troubleshooting.md#expiry-lags
       - alert: KvorumStandsStill
         expr: quantile_over_time(0.5, kvorum_loop_lag_seconds[5m]) > 0.25
         for: 5m

@@ -117,5 +117,7 @@ EXPIRY_HISTORY_LEVEL: Final = 8
 """The history records the lease of each write, and the expiry of each TTL that a change removes."""
 FORMAT_5_LEVEL: Final = 8
 """Rows are marked as format 5, so that 0.5 rejects a state that it would apply differently."""
+OVERDUE_KEYS_LEVEL: Final = 8
+"""A request that names a key whose TTL has passed expires that key first."""
 RANGE_DELETE_IDS_LEVEL: Final = 8
 """The history records which steps belong to one range delete."""

@@ -41,6 +41,7 @@ from tests.kit.kv_model_state import (
     item,
     keys_of,
     page,
+    single_keys,
 )
 
 
@@ -90,6 +91,12 @@ class Model:
 
     def apply(self, submission: Submission) -> Result:
         """Apply a command and return its result."""
+        overdue = sorted(self.overdue_keys(self.stamp) & single_keys(submission))
+        if overdue:
+            attempt = Attempt(self)
+            for key in overdue:
+                attempt.remove(key)
+            self._keep(attempt)
         result = Result()
         arm = submission.WhichOneof("command")
         try:
@@ -108,12 +115,23 @@ class Model:
                 attempt.remove(key)
         except Refused as refused:
             return Result(error=Error(code=refused.code))
+        self._keep(attempt)
+        return result
+
+    def overdue_keys(self, log_time: int) -> set[bytes]:
+        """Return the keys that a request must expire before it uses them."""
+        if self.level < 8:
+            return set()
+        leases = self.leases.items()
+        overdue = {name for name, one in leases if one.private and one.deadline <= log_time}
+        return {key for key, one in self.states[self.revision].items() if one.lease in overdue}
+
+    def _keep(self, attempt: "Attempt") -> None:
         if attempt.changed:
             self.revision = self.next_revision
             self.states[self.revision] = attempt.state
             self.changes += attempt.changes
         self.leases = attempt.leases
-        return result
 
     def _compact(self, revision: int, result: Result) -> None:
         if revision <= self.compacted:
@@ -400,6 +418,8 @@ class Attempt:
         """Renew a lease and return its TTL, or 0 if it has ended."""
         lease = self.leases.get(identity)
         if lease is None or lease.ending:
+            return 0
+        if self.model.level >= 8 and lease.private and lease.deadline <= self.model.stamp:
             return 0
         self.leases[identity] = replace(lease, deadline=self.model.stamp + lease.ttl_ms)
         return lease.ttl_ms

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvorum_proto.command_pb2 import Compare, Item, Range, Result
+from kvorum_proto.command_pb2 import Compare, Item, Operation, Range, Result, Submission
 
 
 class Version(NamedTuple):
@@ -93,6 +93,19 @@ def contains(key: bytes, range_end: bytes, candidate: bytes) -> bool:
     if not range_end:
         return candidate == key
     return key <= candidate and (range_end == b"\x00" or candidate < range_end)
+
+
+def single_keys(step: Submission | Operation) -> set[bytes]:
+    """Return the keys whose current version a command names one by one, in either branch."""
+    spans = [(compare.key, compare.range_end) for compare in step.txn.compares]
+    spans += [(step.delete.key, b""), (step.increment.key, b"")]
+    spans.append((step.delete_range.key, step.delete_range.range_end))
+    if not step.put.sequential:
+        spans.append((step.put.key, b""))
+    if isinstance(step, Operation) and not step.range.revision:
+        spans.append((step.range.key, step.range.range_end))
+    keys = {key for key, end in spans if key and end in (b"", key + b"\x00")}
+    return keys.union(*map(single_keys, (*step.txn.success, *step.txn.failure)))
 
 
 def compare_one(compare: Compare, version: Version | None) -> bool:

@@ -46,7 +46,7 @@ MODULES = (
     *("kv/versions/mvcc", "kv/versions/prefetched_rows", "kv/versions/scan"),
     "kv/versions/past_range",
     *("kv/versions/recent_deletes", "kv/versions/timeline", "kv/watches/changes"),
-    *("kv/sessions/lease_state", "kv/sessions/ttl_index"),
+    *("kv/sessions/lease_state", "kv/sessions/ttl_index", "kv/commands/overdue"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/time_slice", "storage/wal", "kv/prefetch", "replica/read_ahead"),
     *("replica/catch_up", "gateway/local_commits"),

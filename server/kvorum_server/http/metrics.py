@@ -220,6 +220,11 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
             lambda group: group.oldest_transaction_ms / 1000,
         ),
         (
+            "expiry_lag_seconds",
+            "Time since the earliest deadline of an undeleted lease or key; 0 on a follower.",
+            lambda group: group.expiry_lag_ms / 1000,
+        ),
+        (
             "states_differ",
             "Whether a state comparison found a mismatch.",
             lambda group: group.differs,

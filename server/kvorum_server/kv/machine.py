@@ -36,6 +36,7 @@ from kvorum_proto.levels import (
     EXPIRING_KEYS_LEVEL,
     EXPIRY_HISTORY_LEVEL,
     FEATURE_LEVEL,
+    OVERDUE_KEYS_LEVEL,
     RAISED_LIMITS_LEVEL,
     RANGE_DELETE_IDS_LEVEL,
     REQUEST_IDS_LEVEL,
@@ -59,8 +60,10 @@ from kvorum_server.config import Config
 from kvorum_server.kv.commands.admission import Admission
 from kvorum_server.kv.commands.locks import LockTable, locked, yielded
 from kvorum_server.kv.commands.operations import Operations, check_revision, compacted
+from kvorum_server.kv.commands.overdue import OverdueKeys
 from kvorum_server.kv.commands.space_admission import DeletePacing
 from kvorum_server.kv.commands.sweep import DELETE_STEP_BYTES, Sweep, sweep_keys_max
+from kvorum_server.kv.commands.ttl_pacing import TtlPacing
 from kvorum_server.kv.commands.txn import TxnExecution
 from kvorum_server.kv.prefetch import Prefetcher
 from kvorum_server.kv.queries import Queries
@@ -102,6 +105,7 @@ NO_COMMAND = Rejection(
     legacy_message="the submission has no command that a partition knows",
 )
 NO_LIMITS = UserLimits()
+OVERDUE_KEYS_FORMAT = rows_format(OVERDUE_KEYS_LEVEL)
 
 RECENT_DELETE_BYTES = 256
 """The memory for recent deletes per row of ``scan_slice_rows``. A scan reads them in one step."""
@@ -124,6 +128,7 @@ class KvMachine:
         "_locked",
         "_meta_key",
         "_operations",
+        "_overdue",
         "_overlay",
         "_prefetcher",
         "_queries",
@@ -145,6 +150,7 @@ class KvMachine:
         "effort",
         "hash_due",
         "pacing",
+        "ttl_pacing",
         "undo_history",
         "unfinished",
     )
@@ -196,6 +202,8 @@ class KvMachine:
         self._sessions = SessionTable(space, overlay, config)
         self._request_ids = RequestIds(space, overlay, config)
         self.pacing = DeletePacing(self._versions, self.cleaner, config)
+        self.ttl_pacing = TtlPacing(self._versions)
+        self._overdue = OverdueKeys(self._versions, self._leases, locks)
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._limits, self._range_was_rejected = NO_LIMITS, False
@@ -228,6 +236,7 @@ class KvMachine:
             "put": self._put,
             "delete_range": self._delete_range,
             "txn": self._txn,
+            "lease_expire": self._lease_expire,
             "compact": self._compact,
             "hash_state": self._hash_state,
             "skip_revisions": self._skip_revisions,
@@ -240,7 +249,6 @@ class KvMachine:
             ("lease_grant", operations.lease_grant),
             ("lease_revoke", operations.lease_revoke),
             ("lease_keep_alive", operations.lease_keep_alive),
-            ("lease_expire", operations.lease_expire),
             ("prepare", transactions.prepare),
             ("pre_commit", transactions.pre_commit),
             ("confirm", transactions.confirm),
@@ -333,21 +341,14 @@ class KvMachine:
         identify it as a duplicate.
         """
         versions, sessions, leases = self._versions, self._sessions, self._leases
-        sessions.begin_entry(entry.index, entry.stamp)
-        self._request_ids.begin_entry(entry.stamp)
-        leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
-        versions.begin_entry(entry.stamp, entry.level)
-        versions.timeline.begin_entry(
-            entry.payload, entry.level, versions.revision, versions.compacted_revision
-        )
-        self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
-        self._sweep.has_own_budget = entry.level >= SWEEP_BUDGET_LEVEL
+        self._begin_entry(entry)
         supports_users = entry.level >= USERS_LEVEL
-        if self._transactions.queue:
-            self._transactions.queue.prune(entry.stamp)
         has_limits = entry.level >= USER_LIMITS_LEVEL
+        has_overdue_keys = leases.enforces_ttls and leases.may_have_overdue_keys(entry.stamp)
         results = []
         for position, submission in enumerate(submissions):
+            if has_overdue_keys:
+                self.effort += self._overdue.expire(submission)
             if supports_users and submission.principal != leases.user:
                 leases.user = sessions.user = submission.principal
             is_limited = has_limits and leases.user != 0 and submission.HasField("limits")
@@ -388,6 +389,21 @@ class KvMachine:
         leases.user = sessions.user = 0
         self._request_ids.finish_entry()
         return self._with_range_limits(results) if self._range_was_rejected else results
+
+    def _begin_entry(self, entry: Entry) -> None:
+        versions, leases = self._versions, self._leases
+        self._sessions.begin_entry(entry.index, entry.stamp)
+        self._request_ids.begin_entry(entry.stamp)
+        leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
+        leases.enforces_ttls = entry.level >= OVERDUE_KEYS_LEVEL
+        versions.begin_entry(entry.stamp, entry.level)
+        versions.timeline.begin_entry(
+            entry.payload, entry.level, versions.revision, versions.compacted_revision
+        )
+        self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
+        self._sweep.has_own_budget = entry.level >= SWEEP_BUDGET_LEVEL
+        if self._transactions.queue:
+            self._transactions.queue.prune(entry.stamp)
 
     def _with_range_limits(self, results: list[bytes]) -> list[bytes]:
         self._range_was_rejected = False
@@ -499,6 +515,10 @@ class KvMachine:
         self._versions.commit()
         return result.SerializeToString()
 
+    def _lease_expire(self, expire: LeaseExpire) -> bytes:
+        self.ttl_pacing.credit(len(expire.leases))
+        return self._run(self._operations.lease_expire, expire)
+
     def _compact(self, compact: Compact) -> bytes:
         """Hide or compact old revisions. ``Cleaner`` deletes compacted rows later."""
         versions, revision, result = self._versions, compact.revision, Result()
@@ -572,6 +592,8 @@ class KvMachine:
         """Run `query` on the applied state. Return a RunningScan if it needs several steps."""
         log_time = max(log_time, self._stamp)
         try:
+            if self._leases.may_have_overdue_keys(log_time) and self._waits_for_expiry(query):
+                self._overdue.check(query, log_time)
             if query.HasField("reserve"):
                 return self._reserve(query.reserve, log_time, last_index)
             if query.HasField("txn"):
@@ -579,6 +601,14 @@ class KvMachine:
             return self._queries.answer(query, log_time)
         except Rejection as rejection:
             return self._with_range_limit(rejection.result())
+
+    def _waits_for_expiry(self, query: Query) -> bool:
+        # A full disk pauses expiry, but reads must continue.
+        return (
+            self._format >= OVERDUE_KEYS_FORMAT
+            and query.consistency != Query.STALE
+            and not self.pacing.is_paused
+        )
 
     def _read_txn(self, query: Query, log_time: int) -> Result:
         """Run a read-only txn. Like a range, a blocked retry is queued ahead of new writers."""
@@ -632,6 +662,7 @@ class KvMachine:
         if self.unfinished:
             self._leases.stalled_until = log_time
         leases = self._leases.due(log_time)
+        self.ttl_pacing.update(self._leases.lag_ms, len(leases), self._leases.due_max)
         if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))
         elif self._leases and log_time - self._stamp >= TIMESTAMP_INTERVAL_MS:
@@ -640,6 +671,16 @@ class KvMachine:
         if forget is not None:
             due.append(Submission(forget=forget))
         return due
+
+    def awaited_expiry(self) -> Submission | None:
+        """Return the command that deletes the overdue keys which have blocked queries, or None."""
+        leases = self._overdue.take_awaited()
+        return Submission(lease_expire=LeaseExpire(leases=leases)) if leases else None
+
+    @property
+    def expiry_lag_ms(self) -> int:
+        """On the leader: how long ago the most overdue lease or key should have been deleted."""
+        return self._leases.lag_ms
 
     def owners(self) -> set[int]:
         """Return the numeric ids of the users that own a client session or a lease."""

@@ -312,6 +312,8 @@ def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitne
         if status.role.value == "leader"
         else None,
     )
+    if replica.is_leader and isinstance(replica.machine, KvMachine):
+        group.expiry_lag_ms = replica.machine.expiry_lag_ms
     _add_history(group, replica)
     return group
 

@@ -46,6 +46,7 @@ from kvorum_server.kv.commands.admission import check_command_lengths
 from kvorum_server.kv.commands.locks import locked
 from kvorum_server.kv.commands.space_admission import needs_space
 from kvorum_server.kv.commands.sweep import OLD_BYTES_MAX
+from kvorum_server.kv.commands.ttl_pacing import TtlPacing
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.rows import is_single_key
 
@@ -299,6 +300,21 @@ def only_renewals(admitted: Admitted) -> Admitted:
     ids = admitted.ids + admitted.rejected_ids
     rejections = [rejection] * len(admitted.ids) + admitted.rejections
     return Admitted([], [], b"", ids, rejections)
+
+
+def paced(admitted: Admitted, pacing: TtlPacing, connection: int) -> Admitted:
+    """Return `admitted` with those commands rejected that must wait for expiry."""
+    rejections: dict[int, bytes] = {}
+    for position, submission in enumerate(admitted.submissions):
+        error = pacing.admit(submission, connection)
+        if error is not None:
+            rejections[position] = Result(error=error).SerializeToString()
+    if not rejections:
+        return admitted
+    rest = _without(admitted.submissions, tuple(admitted.ids), rejections)
+    rest.rejected_ids += admitted.rejected_ids
+    rest.rejections += admitted.rejections
+    return rest
 
 
 def _has_unknown_fields(message: CommandBatch | Submission) -> bool:

@@ -10,7 +10,8 @@ A linearizable query uses Raft's ReadIndex protocol (Ongaro's thesis, 6.4):
 
 On the leader, a query that is blocked by a transaction's lock also stays queued. The leader retries
 the query after applying the next log entry, which is faster than a retry by the client. A
-follower redirects such a query to the leader.
+follower redirects such a query to the leader. A key whose TTL has passed blocks a query in the same
+way, until the key is deleted (``kv/commands/overdue.py``).
 """
 
 from collections import OrderedDict, deque
@@ -18,7 +19,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final, Generic, TypeVar
 
-from kvorum_proto.command_pb2 import LOCKED, HistoryResult, Query, Result, Txn
+from kvorum_proto.command_pb2 import BUSY, LOCKED, HistoryResult, Query, Result, Txn
 from kvorum_server.config import Config
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
@@ -203,7 +204,7 @@ class RoundRobin(Generic[Item]):
 
 class ReadQueue:
     """The pending queries of one replica. ``on_blocked`` is called when a query must wait because a
-    transaction has locked its keys.
+    transaction has locked its keys, or because they are overdue.
     """
 
     def __init__(
@@ -436,8 +437,9 @@ class ReadQueue:
         result: Result,
         responses: "ReadResponses",
     ) -> None:
-        """Respond with `result`, unless the query can wait for the lock that blocked it."""
-        if result.error.code == LOCKED and read.query.consistency != Query.STALE:
+        """Respond with `result`, unless the query can wait for a lock or an expiry."""
+        code: int = result.error.code
+        if code in (LOCKED, BUSY) and read.query.consistency != Query.STALE:
             if read.query.any_replica and not self._replica.is_leader:
                 result = self._replica.not_leader()
             elif self._hold(connection, request, read, result):
@@ -491,7 +493,7 @@ class ReadQueue:
         read: PendingRead,
         result: Result,
     ) -> bool:
-        """Postpone a query whose `result` is LOCKED. Return False if that result is final."""
+        """Postpone a query that is blocked. Return False if its `result` is final."""
         replica = self._replica
         query, log_time = read.query, replica.log_time
         if read.locked_since is None:

@@ -30,6 +30,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Abandoned, Proposed, Queried
 from kvorum_server.kv.commands.admission import check_query_lengths
+from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.timeline import time_prefix
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import (
@@ -40,6 +41,7 @@ from kvorum_server.replica.batching import (
     busy_result,
     error_result,
     only_renewals,
+    paced,
     retry_after_ms,
 )
 from kvorum_server.replica.outbox import Outbox
@@ -67,6 +69,11 @@ NODES: Final = -1
 node (see ``multigroup/group_requests.py``).
 """
 
+AWAITED_EXPIRY: Final = 0
+"""The slot of the expiry that queries wait for, so that it and the regular expiry never wait for
+each other. The other slots are the field numbers of commands.
+"""
+
 
 class Pending:
     """An entry that this leader has appended but not yet applied."""
@@ -83,7 +90,7 @@ class Requests:
 
     def __init__(self, replica: ReplicaBase, config: Config) -> None:
         self._replica = replica
-        self.reads = ReadQueue(replica, config, on_blocked=self.flush_postponed)
+        self.reads = ReadQueue(replica, config, on_blocked=self._unblock_query)
         self.stopping = False
         self._config = config
         self._urgent = Batcher(config, self._lease_keys)
@@ -92,7 +99,7 @@ class Requests:
         self._pending_commands = 0
         self._own: Counter[int] = Counter()
         """The number of in-flight commands that the node generated itself, such as lease expiry.
-        The key is the protobuf field number of the command's type.
+        The key is the command's slot.
         """
         self._own_new: list[Admitted] = []
         self.follow_ups: dict[bytes, Admitted] = {}
@@ -101,6 +108,7 @@ class Requests:
         """
         self._follow_ups_are_due = False
         self._log_was_full = False
+        self._query_was_blocked = False
         self._new_reads_need_leader = False
         self._batch_is_due = False
         self._commits_are_fast_until = 0
@@ -165,6 +173,9 @@ class Requests:
         )
         if proposed.urgent:
             admitted = only_renewals(admitted)
+        machine = replica.machine
+        if isinstance(machine, KvMachine) and machine.ttl_pacing.is_active:
+            admitted = paced(admitted, machine.ttl_pacing, connection)
         if admitted.rejected_ids:
             replica.reply(connection, admitted.rejected_ids, admitted.rejections, outbox)
         self._pending_commands += len(admitted.submissions)
@@ -233,7 +244,9 @@ class Requests:
         Each kind has its own slot, so that no kind can starve another. The caller resubmits the
         command while it is due.
         """
-        admitted = _own_command(submission)
+        self._submit_to_slot(_own_command(submission))
+
+    def _submit_to_slot(self, admitted: Admitted) -> None:
         if not self._own[admitted.ids[0]]:
             self._own.update(admitted.ids)
             self._pending_commands += 1
@@ -253,6 +266,16 @@ class Requests:
             self._own.update(admitted.ids)
             self.follow_ups[deferred] = admitted
             self._follow_ups_are_due |= is_urgent
+
+    def _unblock_query(self) -> None:
+        self.flush_postponed()
+        self._query_was_blocked = True
+
+    def _submit_awaited_expiry(self) -> None:
+        machine = self._replica.machine
+        expiry = machine.awaited_expiry() if isinstance(machine, KvMachine) else None
+        if expiry is not None and not self.stopping:
+            self._submit_to_slot(_in_slot(expiry, AWAITED_EXPIRY))
 
     def flush_postponed(self) -> None:
         """Add the postponed commands, which finish transactions, to the next entry.
@@ -336,6 +359,7 @@ class Requests:
         return bool(
             self._own_new
             or self._follow_ups_are_due
+            or self._query_was_blocked
             or (self._has_batches and not self._is_collecting())
             or self.reads.has_new
         )
@@ -375,6 +399,9 @@ class Requests:
         4. The node's own maintenance commands, such as lease expiry. They go last so that a lease
            survives if it is renewed just as it is due to expire.
         """
+        if self._query_was_blocked:
+            self._query_was_blocked = False
+            self._submit_awaited_expiry()
         self._batch_is_due |= bool(self._own_new) or self._follow_ups_are_due or self._log_was_full
         for admitted in self._own_new:
             self._batcher.add(THIS_NODE, admitted)
@@ -436,7 +463,8 @@ class Requests:
         position = 0
         for connection, ids in batch.clients:
             if connection == THIS_NODE and rejection is ProposeRejection.LOG_FULL:
-                self.follow_ups[b"upkeep %d" % ids[0]] = _own_command(batch.submissions[position])
+                command = batch.submissions[position]
+                self.follow_ups[b"upkeep %d" % ids[0]] = _in_slot(command, ids[0])
                 self._log_was_full = True
             else:
                 self._reply(connection, ids, [result] * len(ids), outbox)
@@ -573,10 +601,14 @@ def _own_command(submission: Submission) -> Admitted:
     # The command has no client and therefore no request id. Use the protobuf field number of the
     # command's type instead, so that commands in flight can be counted by type.
     kind = Submission.DESCRIPTOR.fields_by_name[submission.WhichOneof("command") or ""].number
+    return _in_slot(submission, kind)
+
+
+def _in_slot(submission: Submission, slot: int) -> Admitted:
     # Client commands arrive in the same format, and several batches can be merged into one log
     # entry.
     encoded = CommandBatch(submissions=[submission]).SerializeToString()
-    return Admitted([submission], [kind], encoded)
+    return Admitted([submission], [slot], encoded)
 
 
 def _not_leader(replica: ReplicaBase) -> bytes:

@@ -70,8 +70,12 @@ class LeaseClock:
             self._keys.get(lease, lease) for lease in requested.leases if isinstance(lease, int)
         )
         return replace(
-            requested, leases=tuple(name for name in names if self._deadlines.get(name, 0) <= stamp)
+            requested, leases=tuple(name for name in names if self.is_overdue(name, stamp))
         )
+
+    def is_overdue(self, lease: LeaseName, stamp: int) -> bool:
+        """Return whether the deadline of `lease` is at or before `stamp`."""
+        return self._deadlines.get(lease, 0) <= stamp
 
     def executed(
         self,

@@ -31,6 +31,7 @@ from dataclasses import dataclass, field
 from kvorum_proto import command_pb2
 from kvorum_proto.command_pb2 import CommandBatch, Get, Item, Query, Result
 from kvorum_proto.kv_pb2 import WatchEvent
+from kvorum_proto.levels import OVERDUE_KEYS_LEVEL
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.rows import events
@@ -42,6 +43,7 @@ from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, escape, table_end, table_prefix
 from kvorum_server.types import Entry, EntryKind, GroupId
+from tests.kit.kv_model_state import single_keys
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.lease_clock import LeaseClock
 from tests.simulator.checks.leases import CHOSEN_MAX, PRIVATE, Expire
@@ -122,6 +124,8 @@ class Replay:
                 batch = CommandBatch.FromString(entry.payload)
                 first = len(self.applied)
                 for submission, result in zip(batch.submissions, results, strict=True):
+                    if entry.level >= OVERDUE_KEYS_LEVEL:
+                        self._expire_overdue_keys(entry, submission)
                     self._execute(entry, submission, result)
                 self._name_leases(machine, self.applied[first:])
             status = machine.status()
@@ -142,6 +146,18 @@ class Replay:
                 )
         self.events = all_events(overlay.engine, space=1)
         return self
+
+    def _expire_overdue_keys(self, entry: Entry, submission: command_pb2.Submission) -> None:
+        """Expire the overdue keys that `submission` names, even if it is a duplicate."""
+        keys = [key for key in sorted(single_keys(submission)) if self.model.keys_under(key)]
+        expiry = Expire(tuple(key for key in keys if self.clock.is_overdue(key, entry.stamp)), 0)
+        if expiry.leases:
+            before = self.model
+            self.model, outcome = before.apply(expiry)
+            self._record(
+                entry,
+                Applied(entry.index, entry.term, 0, 0, expiry, expiry, outcome, before, self.model),
+            )
 
     def _execute(self, entry: Entry, submission: command_pb2.Submission, encoded: bytes) -> None:
         """Check one command and the result that the product returned for it."""
@@ -175,13 +191,17 @@ class Replay:
         before = self.model
         self.model, expected = before.apply(executed)
         require(outcome == expected, f"{where}: {executed} returned {outcome}, expected {expected}")
-        self.clock.executed(entry, executed, outcome, before, self.model)
-        self.past.setdefault(self.model.revision, self.model)
-        self.applied.append(
+        self._record(
+            entry,
             Applied(
                 entry.index, entry.term, *number, operation, executed, outcome, before, self.model
-            )
+            ),
         )
+
+    def _record(self, entry: Entry, one: Applied) -> None:
+        self.clock.executed(entry, one.executed, one.outcome, one.before, one.after)
+        self.past.setdefault(one.after.revision, one.after)
+        self.applied.append(one)
 
     def _name_leases(self, machine: KvMachine, applied: Iterable[Applied]) -> None:
         """Pass to ``clock`` the ID of each lease that a put with a TTL in `applied` created.
@@ -195,7 +215,7 @@ class Replay:
                 and one.executed.ttl_ms
             ):
                 key = one.outcome.key or one.executed.key
-                response = machine.read(Query(get=Get(key=key)))
+                response = machine.read(Query(get=Get(key=key), consistency=Query.STALE))
                 assert isinstance(response, Result), "a point read must complete immediately"
                 if response.get.item.lease > CHOSEN_MAX:
                     self.clock.named(response.get.item.lease, key)

@@ -101,7 +101,6 @@ class LeaseTable:
 
     __slots__ = (
         "_changed",
-        "_due_max",
         "_heap",
         "_key_prefix",
         "_keys_max",
@@ -119,7 +118,10 @@ class LeaseTable:
         "_ttls",
         "_undo",
         "_undo_keys",
+        "due_max",
+        "enforces_ttls",
         "indexes_ttls",
+        "lag_ms",
         "owners",
         "records_expiry",
         "stalled_until",
@@ -135,7 +137,12 @@ class LeaseTable:
         self._key_prefix = table_prefix(space, Table.LEASE_KEY)
         self._leases_max = config.leases_max
         self._keys_max = config.lease_keys_max
-        self._due_max = config.range_keys_max
+        self.due_max = config.range_keys_max
+        """The maximum number of leases in one expiry."""
+        self.lag_ms = 0
+        """On the leader: how late the most overdue lease was at the last call of ``due``."""
+        self.enforces_ttls = False
+        """Whether the current entry has ``OVERDUE_KEYS_LEVEL``."""
         self.stamp = 0
         """The timestamp (ms) that the leader gave the Raft log entry being applied."""
         self.user = 0
@@ -177,7 +184,7 @@ class LeaseTable:
     def set_limits(self, config: Config) -> None:
         """Switch to raised limits."""
         self._leases_max, self._keys_max = config.leases_max, config.lease_keys_max
-        self._due_max = config.range_keys_max
+        self.due_max = config.range_keys_max
 
     def __len__(self) -> int:
         return len(self._leases) + self._ttls.total
@@ -357,11 +364,15 @@ class LeaseTable:
         return self._next_identity - 1
 
     def renew(self, identity: int) -> int:
-        """Renew a lease and return its TTL (ms), or 0 if it is missing or being deleted."""
+        """Renew a lease and return its TTL (ms), or 0 if it is missing or being deleted, or if
+        it belongs to an overdue key.
+        """
         lease = self.find_own(identity)
         if lease is None or lease.is_ending:
             return 0
         ttl_ms, _, _, is_private, keys, owner, is_indexed = lease
+        if is_private and self.enforces_ttls and lease.deadline <= self.stamp:
+            return 0
         deadline, owner = self.stamp + ttl_ms, owner or self.user
         if is_private and self.records_expiry:
             self._overlay.put(self._renewed_key, STAMP.pack(self.stamp))
@@ -475,7 +486,7 @@ class LeaseTable:
         heap = self._heap
         found: dict[int, int] = {}
         for _ in range(HEAP_POPS_MAX):
-            if not heap or heap[0][0] > log_time or len(found) == self._due_max:
+            if not heap or heap[0][0] > log_time or len(found) == self.due_max:
                 break
             _, identity = heappop(heap)
             lease = self._leases.get(identity)
@@ -488,8 +499,16 @@ class LeaseTable:
                 found[identity] = due_at
         for identity, deadline in found.items():
             heappush(heap, (deadline, identity))
+        earliest = min(found.values()) if found else log_time
+        self.lag_ms = max(log_time - earliest, self._ttls.lag_ms(log_time))
         # Locks come first, so that a backlog of expired keys does not delay a successor.
-        return list(found) + self._ttls.due(log_time, self._due_max - len(found))
+        return list(found) + self._ttls.due(log_time, self.due_max - len(found))
+
+    def may_have_overdue_keys(self, log_time: int) -> bool:
+        """Return False if no private lease has expired. Between entries, the result depends only
+        on the rows.
+        """
+        return self._private > 0 or self._ttls.has_due(log_time)
 
     def _due_at(self, identity: int, lease: LeaseState) -> int:
         return max(lease.deadline, self._postponed.get(identity, 0))

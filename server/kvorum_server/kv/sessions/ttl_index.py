@@ -11,6 +11,9 @@ from kvorum_server.kv.sessions.lease_state import LeaseState, lease_in, lease_ro
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_end, table_prefix
 
+LOOKAHEAD_MS = 1000
+"""How far ``has_due`` searches ahead. A full search could cross the tombstones of many TTLs."""
+
 
 class TtlIndex:
     """The indexed leases of one partition. ``store`` writes the changes of an entry."""
@@ -19,6 +22,7 @@ class TtlIndex:
         "_changed",
         "_deadline_prefix",
         "_first",
+        "_first_exists",
         "_overlay",
         "_owner_prefix",
         "_prefix",
@@ -38,6 +42,8 @@ class TtlIndex:
         """The state of each changed lease before the entry."""
         self._first = self._deadline_prefix
         """No deadline row has a lower key. Scans start here, to skip the engine's tombstones."""
+        self._first_exists = False
+        """Whether ``_first`` is known to be the key of a row."""
         self.counts = self._load_counts()
         """The number of leases by owner, including owner 0."""
         self.total = sum(self.counts.values())
@@ -78,11 +84,14 @@ class TtlIndex:
                 overlay.delete(self._prefix + LEASE_ID.pack(identity))
                 for key in self.index_keys(identity, before):
                     overlay.delete(key)
+                    if key == self._first:
+                        self._first_exists = False
             if lease is not None:
                 owners.add(lease.owner)
                 overlay.put(self._prefix + LEASE_ID.pack(identity), lease_row(lease))
                 keys = self.index_keys(identity, lease)
-                self._first = min(self._first, keys[0])
+                if keys[0] <= self._first:
+                    self._first, self._first_exists = keys[0], True
                 for key in keys:
                     overlay.put(key, b"")
         for owner in owners:
@@ -107,8 +116,24 @@ class TtlIndex:
         if not self.total or not count_max or end <= self._first:
             return []
         keys = [key for key, _ in islice(self._overlay.scan(self._first, end), count_max)]
-        self._first = keys[0] if keys else end
+        self._first, self._first_exists = keys[0] if keys else end, bool(keys)
         return [_second(key) for key in keys]
+
+    def has_due(self, log_time: int) -> bool:
+        """Return whether a stored lease has expired. Most calls read no row."""
+        if not self.total:
+            return False
+        end = self._deadline_prefix + TTL_INDEX.pack(log_time + 1, 0)
+        if self._first < end and not self._first_exists:
+            self.due(log_time + LOOKAHEAD_MS, 1)
+        return self._first < end
+
+    def lag_ms(self, log_time: int) -> int:
+        """Return the time since the earliest deadline, or 0 if it is in the future."""
+        if not self.has_due(log_time):
+            return 0
+        deadline: int = TTL_INDEX.unpack_from(self._first, PREFIX_BYTES)[0]
+        return log_time - deadline
 
     def above(self, identity: int) -> Iterator[tuple[int, LeaseState]]:
         """Yield the leases with higher ids, in id order."""
@@ -141,6 +166,7 @@ class TtlIndex:
         rows = self._overlay.scan(self._deadline_prefix, table_end(self._space, Table.TTL_OWNER))
         assert sorted(expected) == [key for key, row in rows if not row], "a TTL index is stale"
         assert not expected or self._first <= min(expected), "a scan would skip a deadline"
+        assert not self._first_exists or self._first in expected, "the first deadline is stale"
 
 
 def _second(key: bytes) -> int:

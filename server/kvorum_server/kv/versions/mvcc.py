@@ -323,6 +323,11 @@ class Versions:
         """Like ``get``, but only the header of the result may be used. The value is not read."""
         return self._current(self._current_prefix + escape(key))
 
+    def has_cached_lease(self, key: bytes) -> bool:
+        """Return whether `key` is in the row cache and has a lease."""
+        version = self._cache.peek(self._current_prefix + escape(key))
+        return version is not None and lease_of(version) != 0
+
     def _current(self, row_key: bytes) -> bytes | None:
         version = self._cache.find(row_key, NOT_CACHED)
         if version is NOT_CACHED:

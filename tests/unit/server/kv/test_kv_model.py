@@ -17,6 +17,7 @@ from kvorum_proto.command_pb2 import (
     Delete,
     DeleteRange,
     Error,
+    ErrorCode,
     Get,
     Increment,
     LeaseExpire,
@@ -185,7 +186,9 @@ def assert_same_past(machine: Harness, model: Model) -> None:
     for revision in (0, *model.readable()):
         for key in keys:
             get = Get(key=key, revision=revision)
-            assert machine.read(Query(get=get)) == model.get(get), f"get {key!r} at {revision}"
+            is_blocked = not revision and key in model.overdue_keys(machine.stamp)
+            expected = Result(error=Error(code=ErrorCode.BUSY)) if is_blocked else model.get(get)
+            assert without_text(machine.read(Query(get=get))) == expected, f"{key!r} at {revision}"
         for query in (
             Range(key=b"", range_end=b"\x00", revision=revision),
             Range(key=b"a", range_end=b"b", revision=revision, reverse=True, limit=2),
@@ -221,12 +224,22 @@ TOO_MANY_GETS = [
     [Submission(put=Put(key=b"a", value=b"x"))],
     [Submission(txn=Txn(success=[Operation(range=Range(key=b"a"))] * 4))],
 ]
+OVERDUE_KEYS = [
+    [Submission(put=Put(key=key, value=b"7", ttl_ms=5)) for key in (b"a", b"b", b"n1")],
+    "wait",
+    [Submission(lease_keep_alive=LeaseKeepAlive(leases=[1024]))],
+    "restart",
+    [Submission(increment=Increment(key=b"a", by=1))],
+    [Submission(txn=Txn(compares=[Compare(key=b"b", version=0)]))],
+]
 
 
 @settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
-@given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5, 6, 7]))
+@given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5, 6, 7, 8]))
 @example(scenario=TOO_MANY_GETS, level=4)
 @example(scenario=TOO_MANY_GETS, level=5)
+@example(scenario=OVERDUE_KEYS, level=7)
+@example(scenario=OVERDUE_KEYS, level=8)
 def test_every_scenario_matches_model(scenario: list[list[Submission] | str], level: int) -> None:
     model = Model(
         CONFIG.range_keys_max, CONFIG.scan_page_keys_max, CONFIG.leases_max, CONFIG.lease_keys_max

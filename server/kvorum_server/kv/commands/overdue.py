@@ -1,0 +1,108 @@
+"""Expires a key with a TTL when a request names it. From feature level 8.
+
+A key is *overdue* from its deadline until it is deleted. The leader deletes such keys in the order
+of their deadlines, which takes minutes if a million are overdue. A request does not wait for that:
+
+* Before a command runs, its overdue keys are deleted in a revision of their own.
+* A query cannot write. It is blocked as by a lock, while the leader proposes the keys' expiry.
+
+Requests for ranges do not expire keys, because the work would be unbounded. Granted leases are
+exempt too: only the leader knows whether a sweep has postponed their expiry.
+"""
+
+from typing import Final
+
+from kvorum_proto.command_pb2 import ErrorCode, Operation, Query, Submission
+from kvorum_server.kv.commands.locks import LockTable
+from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.mvcc import Versions, lease_of
+from kvorum_server.kv.versions.timeline import EXPIRY
+from kvorum_server.storage.rows import is_single_key
+
+AWAITED_MAX: Final = 1000
+"""The number of leases in one expiry for queries. Further queries get the next one."""
+
+
+class OverdueKeys:
+    """Finds the overdue keys of commands and queries."""
+
+    __slots__ = ("_awaited", "_leases", "_locks", "_versions")
+
+    def __init__(self, versions: Versions, leases: LeaseTable, locks: LockTable) -> None:
+        self._versions = versions
+        self._leases = leases
+        self._locks = locks
+        self._awaited: dict[int, None] = {}
+        """The leases whose expiry queries wait for. Applying an entry never reads them."""
+
+    def expire(self, command: Submission) -> int:
+        """Delete the overdue keys that `command` names, and return their number."""
+        versions, leases, deleted = self._versions, self._leases, 0
+        for key in sorted(named_keys(command, command.WhichOneof("command"))):
+            identity = self._overdue_lease(key, leases.stamp)
+            if identity:
+                # A locked key stays for now, but its ending lease rejects further locks.
+                leases.end(identity)
+                if self._locks.may_write(key):
+                    deleted += versions.delete(key)
+        if deleted:
+            versions.timeline.author = EXPIRY
+            versions.commit()
+        return deleted
+
+    def check(self, query: Query, log_time: int) -> None:
+        """Raise BUSY if `query` names an overdue key that can be deleted."""
+        # A retry ignores later deadlines, so that it cannot be blocked forever.
+        asked_at: int = min(query.asked_at or log_time, log_time)
+        is_blocked = False
+        for key in named_keys(query, query.WhichOneof("query")):
+            identity = self._overdue_lease(key, asked_at)
+            if identity and self._locks.may_write(key):
+                is_blocked = True
+                if len(self._awaited) < AWAITED_MAX:
+                    self._awaited[identity] = None
+        if is_blocked:
+            rejection = Rejection(
+                ErrorCode.BUSY, "the key's ttl has passed, and it is being deleted; try again"
+            )
+            rejection.error.log_time = log_time
+            raise rejection
+
+    def take_awaited(self) -> list[int]:
+        """Return and forget the leases that have blocked queries. A retry adds its leases again."""
+        awaited, self._awaited = list(self._awaited), {}
+        return awaited
+
+    def _overdue_lease(self, key: bytes, log_time: int) -> int:
+        version = self._versions.head(key)
+        identity = 0 if version is None else lease_of(version)
+        lease = self._leases.find(identity) if identity else None
+        is_overdue = lease is not None and lease.is_private and lease.deadline <= log_time
+        return identity if is_overdue else 0
+
+
+def named_keys(request: Submission | Query | Operation, arm: str | None) -> set[bytes]:
+    """Return the single keys whose current version `request` may use, in any branch of a txn."""
+    if arm is None:
+        return set()
+    body = getattr(request, arm)
+    if arm in ("delete", "increment"):
+        return {body.key}
+    if arm == "put":
+        return set() if body.sequential else {body.key}
+    if arm == "get":
+        return set() if body.revision else {body.key}
+    if arm in ("range", "delete_range"):
+        is_past = arm == "range" and body.revision != 0
+        return {body.key} if is_single_key(body.key, body.range_end) and not is_past else set()
+    keys: set[bytes] = set()
+    operations: list[Operation] = []
+    if arm == "txn":
+        keys = {one.key for one in body.compares[:] if is_single_key(one.key, one.range_end)}
+        operations = body.success[:] + body.failure[:]
+    elif arm in ("prepare", "decide"):
+        keys, operations = {read.key for read in body.part.reads[:]}, body.part.writes[:]
+    for operation in operations:
+        keys |= named_keys(operation, operation.WhichOneof("operation"))
+    return keys

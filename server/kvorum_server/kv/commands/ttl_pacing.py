@@ -1,0 +1,90 @@
+"""Slows down the writers of new keys with a TTL while expiry lags.
+
+Each new key adds to the *debt* of its connection, and a connection with too much debt gets BUSY.
+Two expired keys cancel the debt of one new key, so the backlog shrinks. Connections share this
+credit equally, so a bulk writer does not delay a client that writes a few keys.
+
+This module only decides which commands enter the log. It never affects how they are applied.
+"""
+
+from typing import Final
+
+from kvorum_proto.command_pb2 import BUSY, Error, Operation, Submission
+from kvorum_server.kv.versions.mvcc import Versions
+
+LAG_MS_MAX: Final = 1000
+"""Writers are slowed down from this lag, if more keys are overdue than one expiry deletes."""
+
+EXPIRED_PER_NEW_KEY: Final = 2
+
+SLOW_DOWN: Final = Error(
+    code=BUSY,
+    message="keys with a ttl are written faster than they expire; try again shortly",
+    retry_after_ms=50,
+)
+
+
+class TtlPacing:
+    """The debts of the leader's connections."""
+
+    __slots__ = ("_debt_max", "_debts", "_versions")
+
+    def __init__(self, versions: Versions) -> None:
+        self._versions = versions
+        self._debts: dict[int, float] = {}
+        self._debt_max = 0.0
+        """The limit for all connections together, or 0 while writers are not slowed down."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether new commands must pass ``admit``."""
+        return self._debt_max > 0
+
+    def update(self, lag_ms: int, due: int, due_max: int) -> None:
+        """Start or stop. The next expiry has `due` leases, out of a possible `due_max`."""
+        if lag_ms >= LAG_MS_MAX and due >= due_max:
+            self._debt_max = due_max / EXPIRED_PER_NEW_KEY
+        elif self.is_active:
+            self._debt_max = 0.0
+            self._debts.clear()
+
+    def credit(self, expired: int) -> None:
+        """Reduce the debts after an expiry of `expired` leases."""
+        left, debts = expired / EXPIRED_PER_NEW_KEY, self._debts
+        # The smallest debts come first, so that their unused shares go to the others.
+        ascending = sorted([(debt, connection) for connection, debt in debts.items()])
+        for position, (debt, connection) in enumerate(ascending):
+            share = left / (len(ascending) - position)
+            if debt <= share:
+                del debts[connection]
+            else:
+                debts[connection] = debt - share
+            left -= min(debt, share)
+
+    def admit(self, submission: Submission, connection: int) -> Error | None:
+        """Charge `submission` to `connection`, or return an error if it must wait."""
+        keys = self._new_keys(submission, submission.WhichOneof("command"))
+        if not keys:
+            return None
+        debt, debt_max = self._debts.get(connection, 0.0), self._debt_max / max(1, len(self._debts))
+        # A single key may exceed the limit, so that it passes the bulk writes of its own client.
+        if debt >= (2 * debt_max if keys == 1 else debt_max):
+            return SLOW_DOWN
+        self._debts[connection] = debt + keys
+        return None
+
+    def _new_keys(self, step: Submission | Operation, arm: str | None) -> int:
+        """Return how many keys with a TTL `step` may add."""
+        operations: list[Operation] = []
+        if arm in ("put", "increment"):
+            write = getattr(step, arm)
+            # A hot counter or a refreshed key is cached. Admission must not wait for the disk.
+            return int(write.ttl_ms != 0 and not self._versions.has_cached_lease(write.key))
+        if arm == "txn":
+            operations = step.txn.success[:] + step.txn.failure[:]
+        elif arm in ("prepare", "decide"):
+            command = getattr(step, arm)
+            # The participants of a delayed decision would keep their locks.
+            if arm == "prepare" or not command.participants:
+                operations = command.part.writes[:]
+        return sum([self._new_keys(one, one.WhichOneof("operation")) for one in operations])

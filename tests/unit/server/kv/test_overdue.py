@@ -1,0 +1,167 @@
+"""Requests expire the overdue keys that they name, and writers slow down while expiry lags."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+import kvorum
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.command_pb2 import BUSY, CONFLICT, LOCKED, Get, Put, Query, Submission
+from kvorum_server.config import Config
+from kvorum_server.kv.commands.overdue import named_keys
+from kvorum_server.kv.commands.ttl_pacing import LAG_MS_MAX, TtlPacing
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_processes
+from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.kv.test_transaction import OTHER, finish, prepare
+
+DEADLINE = 1010
+GET = Query(get=Get(key=b"a"))
+INCREMENT = Submission(increment=wire.Increment(key=b"a", by=1))
+READ = wire.TransactionPart(reads=[wire.KeyRead(key=b"a", mod_revision=2)])
+SLOW_EXPIRY = replace(QUIET_CONFIG, range_keys_max=2)
+
+
+def with_key(level=8):
+    group = Harness(group=OTHER)
+    group.level, group.wall_us = level, 1
+    group.do(Submission(put=Put(key=b"a", value=b"7", ttl_ms=1000)))
+    return group
+
+
+def changes(group):
+    query = wire.ChangesQuery(after_revision=2, until_revision=group.machine.status().revision)
+    return list(group.read(Query(changes=query)).changes.page.changes)
+
+
+@pytest.mark.parametrize(
+    ("level", "stamp", "value"), [(8, DEADLINE - 1, 8), (8, DEADLINE, 1), (7, DEADLINE, 8)]
+)
+def test_increment_from_the_deadline_on_starts_again(level, stamp, value):
+    assert with_key(level).do(INCREMENT, stamp=stamp).increment.value == value
+
+
+def test_key_from_level_6_expires_too():
+    group = with_key(6)
+    group.level = 8
+    assert group.do(INCREMENT, stamp=DEADLINE).increment.value == 1
+
+
+def test_expiry_by_a_write_has_the_history_of_a_regular_expiry():
+    regular, early = with_key(), with_key()
+    regular.apply(*regular.machine.maintenance(DEADLINE), INCREMENT, stamp=DEADLINE)
+    early.restart()
+    early.do(INCREMENT, stamp=DEADLINE)
+    assert [change.author.expired for change in changes(early)] == [True, False]
+    assert early.rows() == regular.rows()
+
+
+def test_prepare_that_read_an_overdue_key_conflicts():
+    group = with_key()
+    assert group.do(prepare(READ), stamp=DEADLINE).error.code == CONFLICT
+    assert group.get(b"a") is None
+
+
+def test_locked_overdue_key_stays_until_its_release():
+    group = with_key()
+    group.do(prepare(READ))
+    assert group.do(prepare(READ, "u"), stamp=DEADLINE).error.code == LOCKED
+    assert group.get(b"a") == b"7"
+    assert group.apply(finish(), INCREMENT)[1].increment.value == 1
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        GET,
+        Query(get=Get(key=b"a"), consistency=Query.OPTIMISTIC),
+        Query(range=wire.Range(key=b"a", range_end=b"a\x00")),
+        Query(txn=wire.Txn(compares=[wire.Compare(key=b"a", version=1)])),
+    ],
+)
+def test_query_of_an_overdue_key_waits_for_its_expiry(query):
+    group = with_key()
+    group.stamp = DEADLINE
+    assert group.read(query).error.code == BUSY
+    group.do(group.machine.awaited_expiry())
+    assert not group.read(query).HasField("error")
+    assert group.machine.awaited_expiry() is None
+
+
+def test_stale_past_range_and_earlier_reads_do_not_wait():
+    group = with_key()
+    group.stamp = DEADLINE
+    assert group.get(b"a", revision=2) == b"7"
+    assert group.keys(wire.Range(key=b"a", range_end=b"b")) == [b"a"]
+    for options in {"consistency": Query.STALE}, {"asked_at": DEADLINE - 1}:
+        assert group.read(Query(get=Get(key=b"a"), **options)).get.item.value == b"7"
+
+
+def test_named_keys_include_both_branches_of_nested_txns():
+    inner = wire.Txn(failure=[wire.Operation(delete=wire.Delete(key=b"b"))])
+    txn = wire.Txn(success=[wire.Operation(put=Put(key=b"a"))], failure=[wire.Operation(txn=inner)])
+    assert named_keys(Submission(txn=txn), "txn") == {b"a", b"b"}
+
+
+def lagging(keys):
+    group = Harness(Config(range_keys_max=100))
+    group.level = 8
+    group.apply(*(Submission(put=Put(key=b"%d" % one, ttl_ms=1000)) for one in range(keys)))
+    group.machine.maintenance(DEADLINE + LAG_MS_MAX)
+    return group
+
+
+def admitted_keys(pacing: TtlPacing, connection, size):
+    puts = [wire.Operation(put=Put(key=b"new %d" % one, ttl_ms=1000)) for one in range(size)]
+    for count in range(1000):
+        if error := pacing.admit(Submission(txn=wire.Txn(success=puts)), connection):
+            assert error.code == BUSY
+            return count * size
+    raise AssertionError("the writer was not slowed down")
+
+
+def test_writers_share_half_the_rate_of_expiry():
+    group = lagging(1000)
+    pacing, written = group.machine.ttl_pacing, []
+    while pacing.is_active:
+        written.append([admitted_keys(pacing, connection, 5) for connection in (1, 2)])
+        stamp = DEADLINE + LAG_MS_MAX
+        group.apply(*group.machine.maintenance(stamp), stamp=stamp)
+    assert written[2:] == [[25, 25]] * 9
+    assert group.machine.expiry_lag_ms == 0
+
+
+def test_bulk_writer_does_not_block_other_writes():
+    pacing = lagging(100).machine.ttl_pacing
+    assert admitted_keys(pacing, 1, 10) == 50
+    assert admitted_keys(pacing, 1, 1) == 50
+    grant = Submission(lease_grant=wire.LeaseGrant(ttl_ms=1000))
+    for command in grant, Submission(put=Put(key=b"k")), Submission(put=Put(key=b"5", ttl_ms=9)):
+        assert pacing.admit(command, 1) is None
+    assert pacing.admit(Submission(put=Put(key=b"k", ttl_ms=1000)), 2) is None
+
+
+def test_few_overdue_keys_do_not_slow_down_writers():
+    group = lagging(99)
+    assert (group.machine.expiry_lag_ms, group.machine.ttl_pacing.is_active) == (LAG_MS_MAX, False)
+
+
+def test_keys_and_leases_expire_on_time_behind_a_backlog():
+    async def program(process):
+        async with process.client() as kv:
+            await asyncio.gather(*(kv.put(f"bulk/{one}", "", ttl=1) for one in range(400)))
+            await kv.put("token", "", ttl=1)
+            await kv.put("holder", "", lease=await kv.grant_lease(1))
+            await kv.increment("window", ttl=1)
+            await asyncio.sleep(1)
+            assert await kv.get("token") is None
+            assert await kv.increment("window", ttl=1) == 1
+            await asyncio.sleep(0.2)
+            assert await kv.count(prefix="holder") == 0
+            await asyncio.sleep(1)
+            writes = [kv.put(f"new/{one}", "", ttl=60, timeout=0.5) for one in range(100)]
+            results = await asyncio.gather(*writes, return_exceptions=True)
+            assert any(isinstance(result, kvorum.Busy) for result in results)
+            assert await kv.count(prefix="bulk/") > 100
+
+    run_processes(program, config=SLOW_EXPIRY)
