@@ -21,7 +21,7 @@ Files = dict[str, bytes | None]
 
 
 class Data(Enum):
-    """What remains of a file's unsynced writes."""
+    """The part of a file's unsynced writes that survives."""
 
     NONE = "none"
     ALL = "all"
@@ -32,7 +32,7 @@ class Data(Enum):
 
 
 class Names(Enum):
-    """Which unsynced changes of directories remain."""
+    """The unsynced changes of directories that survive."""
 
     NONE = "none"
     ALL = "all"

@@ -157,6 +157,10 @@ MUTANTS = (
     Mutant(state.acknowledge_before_sync, "ZOOKEEPER-4646", profiles.power_losses),
     Mutant(state.sync_nothing, "PySyncObj#98", profiles.power_losses),
     Mutant(state.forget_the_term_with_its_segment, "PySyncObj#201", profiles.frequent_checkpoints),
+    Mutant(
+        state.give_up_the_last_state, "kvorum 0.5.0", profiles.no_faults, "all states unreadable"
+    ),
+    Mutant(state.keep_unreadable_sector, "kvorum 0.5.0", profiles.no_faults, "bad sectors"),
     Mutant(state.forget_history_size_at_restart, "design: undo", profiles.quick_restarts),
     Mutant(state.compact_before_flush, "Raft paper, section 7", profiles.frequent_checkpoints),
     Mutant(

@@ -3,6 +3,7 @@
 See ``consensus.py`` for the conventions.
 """
 
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -20,6 +21,7 @@ from kvorum_server.node import limits
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
 from kvorum_server.replica.snapshot_stream import SnapshotSender
+from kvorum_server.storage import errors, lost_state
 from kvorum_server.storage.log_state import ReplicaState
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import PREFIX_BYTES, Table
@@ -200,3 +202,13 @@ def leave_sessions_out_of_snapshots(patch: pytest.MonkeyPatch) -> None:
         self._rows = (row for row in rows if row[0][TABLE_BYTE] != Table.SESSION)
 
     patch.setattr(SnapshotSender, "__init__", init)
+
+
+def give_up_the_last_state(patch: pytest.MonkeyPatch) -> None:
+    """A node gives up its unreadable state permanently, although no peer has a good one."""
+    patch.setattr(lost_state, "take_back", lambda old, engine, recovered: recovered)
+
+
+def keep_unreadable_sector(patch: pytest.MonkeyPatch) -> None:
+    """A read error does not count as corruption, so the node exits repeatedly without a repair."""
+    patch.setattr(errors, "UNREADABLE", re.compile("(?!)"))

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from tests.simulator.profiles import Profile, general_swarm
-from tests.simulator.scenarios import half_broken, sustained_loads
+from tests.simulator.scenarios import half_broken, sustained_loads, unreadable_states
 from tests.simulator.scenarios.banking import Banking
 from tests.simulator.scenarios.booking import Booking
 from tests.simulator.scenarios.counters import Counters
@@ -58,7 +58,7 @@ UNDER_LOAD = {
     "upkeep under load": sustained_loads.upkeep,
     "writers under load": sustained_loads.writers,
 }
-SCENARIOS = (*WITH_FAULTS, *UNDER_LOAD, *half_broken.FAULTS)
+SCENARIOS = (*WITH_FAULTS, *UNDER_LOAD, *half_broken.FAULTS, *unreadable_states.FAULTS)
 
 
 def run_scenario(
@@ -67,7 +67,8 @@ def run_scenario(
     """Run the scenario called `name`. Failures are reported, not raised."""
     if name in UNDER_LOAD:
         return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
-    if name in half_broken.FAULTS:
-        return half_broken.report_of(seed, name, profile=profile, print_lines=print_lines)
+    for module in (half_broken, unreadable_states):
+        if name in module.FAULTS:
+            return module.report_of(seed, name, profile=profile, print_lines=print_lines)
     adapt = ADAPTERS.get(name, general_swarm)
     return report_of(seed, WITH_FAULTS[name], profile=profile, adapt=adapt, print_lines=print_lines)

@@ -41,6 +41,10 @@ READAHEAD_ROWS = 256
 REWRITE_STEPS = 4
 """A rewrite needs free space for this part of the live rows."""
 
+BAD_CHECKSUM = "Corruption: block checksum mismatch"
+BAD_SECTOR = "IO error: While pread offset 0 len 8192: 000009.sst: Input/output error"
+"""RocksDB's messages for the two causes of an unreadable row."""
+
 
 class SimulatedSnapshot(MemorySnapshot):
     """A snapshot that has the corrupt rows and the slow reads of its engine."""
@@ -52,7 +56,7 @@ class SimulatedSnapshot(MemorySnapshot):
         rows: dict[bytes, bytes],
         keys: list[bytes],
         readers: "WeakSet[object]",
-        corrupt: frozenset[bytes],
+        corrupt: Mapping[bytes, str],
         engine: "SimulatedEngine",
     ) -> None:
         super().__init__(rows, keys, readers)
@@ -118,7 +122,8 @@ class SimulatedEngine(MemoryEngine):
         self._unflushed: dict[bytes, int] = {}
         """The size of the newest unflushed version of each row."""
         self._fallback_state: dict[bytes, bytes] = {}
-        self._corrupt: frozenset[bytes] = frozenset()
+        self._corrupt: Mapping[bytes, str] = {}
+        """The error of each corrupt row. Snapshots share this mapping, so it is never modified."""
         self.was_corrupt = False
         """Whether any row was corrupt since the last crash. Old snapshots may still have it."""
         self.read_seconds = 0.0
@@ -192,7 +197,7 @@ class SimulatedEngine(MemoryEngine):
         """Write `rows` atomically. They are guaranteed to be durable only after a flush."""
         super().write(rows)
         if self._corrupt:
-            self._corrupt -= rows.keys()
+            self._corrupt = {key: error for key, error in self._corrupt.items() if key not in rows}
         self._batches.append(dict(rows))
         self._count_unflushed(rows)
 
@@ -296,11 +301,16 @@ class SimulatedEngine(MemoryEngine):
         """Whether any row is corrupt."""
         return bool(self._corrupt)
 
-    def corrupt_rows(self, rows: int) -> None:
-        """Corrupt up to `rows` random durable rows."""
+    def corrupt_rows(self, rows: int, error: str = BAD_CHECKSUM) -> None:
+        """Make the reads of up to `rows` random durable rows fail with `error`."""
         keys = sorted(self._durable)
-        self._corrupt |= frozenset(self._randomness.sample(keys, min(rows, len(keys))))
+        chosen = self._randomness.sample(keys, min(rows, len(keys)))
+        self._corrupt = {**self._corrupt, **dict.fromkeys(chosen, error)}
         self.was_corrupt = self.is_corrupt
+
+    def end_read_errors(self) -> None:
+        """Make the corrupt rows readable again, with their original values."""
+        self._corrupt = {}
 
     def save_fallback_state(self) -> None:
         """Save the current durable state as the one that ``lose`` may revert to."""
@@ -310,7 +320,7 @@ class SimulatedEngine(MemoryEngine):
         """Revert to the saved state or an empty one. No process may be running."""
         self._batches.clear()
         self._durable = dict(self._randomness.choice((self._fallback_state, {})))
-        self._corrupt = frozenset()
+        self._corrupt = {}
         self._recover(self._durable)
 
     def copy(self, randomness: random.Random) -> "SimulatedEngine":
@@ -330,12 +340,12 @@ def _size(rows: Mapping[bytes, bytes | None]) -> int:
     return sum(len(key) + len(value) for key, value in rows.items() if value is not None)
 
 
-def _check_readable(key: bytes, corrupt: frozenset[bytes]) -> None:
+def _check_readable(key: bytes, corrupt: Mapping[bytes, str]) -> None:
     if key in corrupt:
-        raise EngineDamage("read", "the simulated engine", "Corruption: block checksum mismatch")
+        raise EngineDamage("read", "the simulated engine", corrupt[key])
 
 
-def _readable(rows: Iterator[Row], corrupt: frozenset[bytes]) -> Iterator[Row]:
+def _readable(rows: Iterator[Row], corrupt: Mapping[bytes, str]) -> Iterator[Row]:
     for row in rows:
         _check_readable(row[0], corrupt)
         yield row

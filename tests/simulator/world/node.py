@@ -22,9 +22,9 @@ from kvorum_server.node.local_member import LocalMember
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.state_opening import is_state_damage
 from kvorum_server.peers.peer_streams import PeerStream
+from kvorum_server.storage import lost_state
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DiskTooFull, StorageError
-from kvorum_server.storage.lost_state import without_states
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import Envelope, GroupId
@@ -81,6 +81,8 @@ class Node:
         """Whether the last process started with a lost state."""
         self._state_is_corrupt = False
         """Whether a process found the state corrupt, so that the next one discards it."""
+        self.quarantines: list[SimulatedEngine] | None = None
+        """The discarded states, newest first, or None if the run does not keep them."""
         self.reclaims = 0
         """The number of unfinished reclaim requests."""
         self.ambush: Ambush | None = None
@@ -214,14 +216,19 @@ class Node:
 
     def _make_host(self, recovered: Recovered) -> ReplicaManager:
         """Create a replica manager on the existing state, or on an empty one if it is corrupt."""
-        self._rebuilds = any(one.state_lost for one in recovered.replicas.values())
         randomness = random.Random(f"{self.world.seed} host {self.number} life {self.incarnation}")
         if not self._state_is_corrupt:
+            restored = recovered
+            for old in self.quarantines or ():
+                restored = lost_state.take_back(old, self.engine, restored)
+            if restored.unwritten:
+                self.world.count("quarantined state taken back")
+            self._rebuilds = any(one.state_lost for one in restored.replicas.values())
             try:
                 manager = ReplicaManager(
                     config=self.config,
                     engine=self.engine,
-                    recovered=recovered,
+                    recovered=restored,
                     randomness=randomness,
                 )
                 self.state_is_lost = False
@@ -232,13 +239,15 @@ class Node:
         self.world.trace.note(self.name, "the state is discarded")
         self._state_is_corrupt = False
         self.state_is_lost = self._rebuilds = True
+        if self.quarantines is not None:
+            self.quarantines.insert(0, self.engine)
         self.engine = SimulatedEngine(
             random.Random(f"{self.world.seed} {self.name} {self.incarnation}")
         )
         return ReplicaManager(
             config=self.config,
             engine=self.engine,
-            recovered=without_states(recovered),
+            recovered=lost_state.without_states(recovered),
             randomness=randomness,
         )
 
