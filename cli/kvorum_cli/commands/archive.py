@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import signal
 import sys
 import time
@@ -14,7 +15,7 @@ from itertools import pairwise
 
 import click
 
-from kvorum import AsyncClient
+from kvorum import AsyncClient, InvalidRequest
 from kvorum._archive.change_feed import ChangeFeed
 from kvorum._archive.follower import Follower, Options
 from kvorum._archive.inspection import Report, inspect_archive
@@ -134,16 +135,25 @@ def unfollow(archive: str | None) -> None:
         raise click.UsageError("ARCHIVE is empty; omit it to stop reporting all archives")
     location = reported_location(archive) if archive else ""
 
-    async def run(client: AsyncClient) -> None:
+    async def run(client: AsyncClient) -> str:
         feed = ChangeFeed(client)
-        await feed.connect()
-        await feed.record(RecordArchive(location=location))
+        cluster_id = await feed.connect("backup unfollow")
+        try:
+            await feed.record(RecordArchive(location=location))
+            return location
+        except InvalidRequest:
+            # The exact location is tried first, because an archive may be named after its cluster.
+            parent, folder = os.path.split(location)
+            if folder != cluster_id.hex():
+                raise
+        await feed.record(RecordArchive(location=parent))
+        return parent
 
-    call(run)
+    retired = call(run)
     if settings().json:
         write_json({"following": False})
     else:
-        destination = f" to {location}" if location else ""
+        destination = f" to {retired}" if retired else ""
         write_line(f"the cluster no longer expects a continuous backup{destination}")
 
 

@@ -61,9 +61,9 @@ class ChangeFeed:
     def __init__(self, client: KeyValue) -> None:
         self._caller = client._caller
 
-    async def connect(self) -> bytes:
+    async def connect(self, purpose: str = "backup follow") -> bytes:
         """Check the feature level and the permission, and return the cluster's id."""
-        await self._caller.table("backup follow", None)
+        await self._caller.table(purpose, None)
         if self._caller.dispatcher.directory.level < ARCHIVE_LEVEL:
             raise InvalidRequest(
                 f"a continuous backup requires feature level {ARCHIVE_LEVEL}; upgrade all nodes "

@@ -54,6 +54,23 @@ async def test_damage_and_gap_of_one_archive_are_reported_until_dismissed(tmp_pa
         assert text.endswith("were lost")
 
 
+async def test_unfollow_accepts_the_folder_of_this_cluster_only(tmp_path):
+    def unfollow(location):
+        arguments = "backup", "unfollow", str(location)
+        return run_program(KVORUM, *arguments, KVORUM_ENDPOINTS=cluster.endpoints)
+
+    async with running_cluster(tmp_path, 1) as cluster, cluster.client() as kv:
+        site = Site(kv, tmp_path / "archive")
+        await site.write(await site.follower(), "0")
+        error = unfollow(site.root / ("0" * 32)).stderr
+        assert "no report of the archive" in error
+        assert "backup follow" not in error
+        (folder,) = site.root.iterdir()
+        assert unfollow(folder).stdout.endswith(f"to {site.root}\n")
+        (node,) = (await kv.cluster_status()).nodes
+        assert not node.archives
+
+
 async def test_backup_time_is_recorded_only_after_the_file_is_stored(tmp_path):
     async def is_recorded():
         (node,) = (await kv.cluster_status()).nodes
