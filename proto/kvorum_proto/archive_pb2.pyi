@@ -52,8 +52,16 @@ class SegmentGroup(_message.Message):
     idle_since: int
     def __init__(self, after: _Optional[int] = ..., through: _Optional[int] = ..., floor: _Optional[int] = ..., start: _Optional[int] = ..., cut: _Optional[int] = ..., log_time: _Optional[int] = ..., change_digest: _Optional[bytes] = ..., ttl_renewed_at: _Optional[int] = ..., log_origin_us: _Optional[int] = ..., idle_since: _Optional[int] = ...) -> None: ...
 
+class ArchivePeriod(_message.Message):
+    __slots__ = ("start_us", "end_us")
+    START_US_FIELD_NUMBER: _ClassVar[int]
+    END_US_FIELD_NUMBER: _ClassVar[int]
+    start_us: int
+    end_us: int
+    def __init__(self, start_us: _Optional[int] = ..., end_us: _Optional[int] = ...) -> None: ...
+
 class SegmentHeader(_message.Message):
-    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max", "elapsed_us")
+    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max", "gap_times", "is_gap_measured")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
@@ -71,7 +79,8 @@ class SegmentHeader(_message.Message):
     KEEP_US_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_RUN_END_US_FIELD_NUMBER: _ClassVar[int]
     EARLIER_REVISION_MAX_FIELD_NUMBER: _ClassVar[int]
-    ELAPSED_US_FIELD_NUMBER: _ClassVar[int]
+    GAP_TIMES_FIELD_NUMBER: _ClassVar[int]
+    IS_GAP_MEASURED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     number: int
     previous: bytes
@@ -89,5 +98,6 @@ class SegmentHeader(_message.Message):
     keep_us: int
     previous_run_end_us: int
     earlier_revision_max: int
-    elapsed_us: int
-    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ..., elapsed_us: _Optional[int] = ...) -> None: ...
+    gap_times: _containers.RepeatedCompositeFieldContainer[ArchivePeriod]
+    is_gap_measured: bool
+    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ..., gap_times: _Optional[_Iterable[_Union[ArchivePeriod, _Mapping]]] = ..., is_gap_measured: bool = ...) -> None: ...

@@ -15,7 +15,9 @@ from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.follower import Follower, Options
 from kvorum._archive.lookup import NotCovered
 from kvorum._archive.objects import show_nothing
+from kvorum._archive.segment_file import SegmentReader
 from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
+from tests.archive_model.evidence import Evidence, Save
 from tests.simulator.world.scheduler import SECOND
 
 CLOCK_ERRORS = (0.7, 1.5, 1.5, 5, 5, 15, 30, 90, 3600, 7 * 86_400)
@@ -41,9 +43,13 @@ class UnreliableStore(DirectoryStore):
         self._forbids_deletes = forbids_deletes
         self.failure_rate = 0
         self.created = {}
+        self._saves = {}
 
     def times(self, folder):
         return sorted(at for name, at in self.created.items() if f"/{folder}/" in name)
+
+    def saves(self):
+        return sorted(self._saves.values(), key=lambda save: save.created_us)
 
     def exists(self, name):
         self._throttle()
@@ -59,6 +65,10 @@ class UnreliableStore(DirectoryStore):
         self._throttle()
         if is_created := super().create(name, file):
             self.created[name] = self._site.now_us
+            if "/segments/" in name:
+                file.seek(0)
+                shown_us = SegmentReader(file, name).header.time_us
+                self._saves[name] = Save(self._site.now_us, shown_us, asyncio.get_running_loop())
         self._throttle()  # the response is lost
         return is_created
 
@@ -86,10 +96,8 @@ class Followers:
             lambda _: nullcontext(show_nothing),
         )
         self.running = []
-        self.start_times = []
 
     def start(self):
-        self.start_times.append(self._site.now_us)
         stop = asyncio.Event()
 
         async def follow(kv):
@@ -138,10 +146,9 @@ class Faults:
         self._note = note
         self._excuses = []
         self._damages = []
-        self._skips = []
-        """The periods that a leader's clock has skipped when it was set forward."""
+        self._compactions = []
         self._restart_us = math.inf
-        self._was_leader_clock_set = False
+        self.was_leader_clock_set = False
         self.counts = Counter()
         self.clock_ahead_us = 0
         """The largest error by which both clocks were ahead. It shortens the retention."""
@@ -231,18 +238,15 @@ class Faults:
                 site.follower_error = seconds
             await asyncio.sleep(duration)
         self._note("the clock is corrected")
-        error_us, errors = int(error * SECOND), (NotCovered, InvalidArchive)
-        self._excuses.append(Excuse(start_us, site.now_us, errors))
+        self._excuses.append(Excuse(start_us, site.now_us, (NotCovered, InvalidArchive)))
         if machine != "follower":
-            self._was_leader_clock_set = True
-            self._excuses.append(Excuse(start_us + error_us, site.now_us + error_us, errors))
-            if error_us > 0:
-                self._skips.append(Excuse(start_us, start_us + error_us, (InvalidArchive,)))
+            self.was_leader_clock_set = True
         if machine == "both":
-            self.clock_ahead_us = max(self.clock_ahead_us, error_us)
+            self.clock_ahead_us = max(self.clock_ahead_us, int(error * SECOND))
 
     async def _compact(self):
         start_us = self._begin("compaction")
+        self._compactions.append(start_us)
         for group in self._site.groups:
             revision = await self._kv.current_revision(group=group)
             with suppress(Compacted):
@@ -278,21 +282,27 @@ class Faults:
     def has_damage(self):
         return bool(self._damages)
 
+    def evidence(self):
+        lost = {created_us for created_us, _ in self._damages}
+        saves = [save for save in self._store.saves() if save.created_us not in lost]
+        damages = [at for times in self._damages for at in times]
+        return Evidence(self._history, saves, self._compactions, damages)
+
     def excuses(self, error, time_us):
         """Return whether a fault explains that a restore of `time_us` has raised `error`."""
-        if isinstance(error, InvalidArchive) and self._damages and self._was_leader_clock_set:
-            return True  # a damaged segment of another run could have any time
+        if self._damages and self.was_leader_clock_set:
+            # A damaged segment of another run could have any time, also that of a gap.
+            if isinstance(error, InvalidArchive):
+                return True
+            if isinstance(error, Damaged) and self.excuses(NotCovered(""), time_us):
+                return True
+        if isinstance(error, NotCovered) and self.evidence().may_undo_a_step(time_us):
+            return True
+        if isinstance(error, InvalidArchive) and self.evidence().may_have_shown(time_us):
+            return True
         saves = self._store.times("segments")
         bases = self._store.times("bases")
         excuses = list(self._excuses)
-        for skip in self._skips:
-            # A new follower cannot distinguish the step from an outage, so it archives the skipped
-            # times. They occur again after the correction.
-            position = bisect_left(saves, skip.start_us)
-            before_us = saves[position - 1] if position else -math.inf
-            after_us = saves[position] if position < len(saves) else math.inf
-            if any(before_us <= at <= after_us for at in self._followers.start_times):
-                excuses.append(skip)
         for created_us, damaged_us in self._damages:
             # The damage affects the chain until the next base, which a restart must save.
             end_us = min([self._restart_us, *(at for at in bases if at > damaged_us)])

@@ -66,7 +66,7 @@ class History:
         self._states = {part: [State(0, {})] for part in (TRANSFERS, *site.groups)}
         self._transfer_us = None
         """When the first partition applied the transfer that is in progress."""
-        self._clock_errors = [(0, 0)]
+        self.clock_errors = [(0, 0)]
         """Each true time at which the leader's clock was set, and its error from then."""
         self._outages = []
         self._snapshots = []
@@ -102,11 +102,14 @@ class History:
             states.append(State(since_us, items))
 
     def set_clock(self, error_us):
-        self._clock_errors.append((self._site.now_us, error_us))
+        self.clock_errors.append((self._site.now_us, error_us))
 
     def add_outage(self, start_us):
         """Note that the node was unavailable from `start_us` until now."""
         self._outages.append((start_us, self._site.now_us))
+
+    def has_outage(self, start_us, end_us):
+        return any(start <= end_us and start_us <= end for start, end in self._outages)
 
     def snapshot(self):
         return dict(self._revisions), dict(self._partitions)
@@ -166,7 +169,7 @@ class History:
     def times_near_clock_errors(self):
         """Return times that a wrong clock has skipped or repeated, or given to a change."""
         times = []
-        for (_, before_us), (set_us, error_us) in pairwise(self._clock_errors):
+        for (_, before_us), (set_us, error_us) in pairwise(self.clock_errors):
             times.append(set_us + (error_us + before_us) // 2)
         for changed_us in self.change_times():
             # The model is strict only about a time at which the clock was correct.
@@ -176,14 +179,14 @@ class History:
         return times
 
     def clock_error_at(self, time_us):
-        position = bisect_right(self._clock_errors, time_us, key=lambda one: one[0]) - 1
-        return self._clock_errors[position][1]
+        position = bisect_right(self.clock_errors, time_us, key=lambda one: one[0]) - 1
+        return self.clock_errors[position][1]
 
     def instants_showing(self, shown_us):
         """Return the true times at which the leader's clock showed or skipped `shown_us`."""
         instants = []
         before_us = 0
-        for set_us, error_us in self._clock_errors:
+        for set_us, error_us in self.clock_errors:
             if self.clock_error_at(max(0, shown_us - error_us)) == error_us:
                 instants.append(shown_us - error_us)
             if set_us + before_us <= shown_us <= set_us + error_us:

@@ -182,6 +182,8 @@ class Scenario:
         # While the clock is wrong, the archive has no better time than the one that it shows.
         if self._history.clock_error_at(time_us):
             instants += self._history.instants_showing(time_us)
+        else:
+            instants += set(self._faults.evidence().indistinguishable_from(time_us)) - {time_us}
         # If a disk snapshot undoes writes before they are archived, no trace of them remains.
         return self._history.with_snapshots(instants)
 
@@ -220,7 +222,10 @@ class Scenario:
 
     def _check_remaining_time(self, what, lease, instants):
         age_us = (lease.ttl_ms - (lease.remaining_ms or lease.ttl_ms)) * MILLISECOND
-        bounds = [self._history.lease_ages(lease.lease, at) for at in instants]
+        evidence, bounds = self._faults.evidence(), []
+        for at in instants:
+            least, greatest = self._history.lease_ages(lease.lease, at)
+            bounds.append((least - evidence.apparent_outage_us(at), greatest))
         # A lease that is overdue has 1 ms left.
         is_right = any(
             (least <= age_us or lease.remaining_ms == 1) and age_us <= greatest
@@ -244,7 +249,8 @@ class Scenario:
         assert is_ambiguous or not is_listed, f"{what}, although inspect lists it: {error}"
         kept_us = self._site.now_us + self._faults.clock_ahead_us
         kept_us -= (self._keep or 30 * 86_400) * SECOND
-        is_expired = isinstance(error, NotCovered) and time_us < kept_us
+        may_recur = is_ambiguous and self._faults.was_leader_clock_set
+        is_expired = time_us < kept_us and (isinstance(error, NotCovered) or may_recur)
         assert is_expired or self._faults.excuses(error, time_us), f"{what} needlessly: {error}"
         cause = next(name for kind, name in CAUSES.items() if isinstance(error, kind))
         self._counts[f"restores: rejected, {cause}"] += 1

@@ -52,6 +52,8 @@ class Changes:
         self.leases = Leases(self._db)
         self.log_times: dict[int, int] = {}
         """For each partition, the log time of the last change between `floor` and `time_us`."""
+        self.later_log_times: dict[int, int] = {}
+        """For each partition, the log time at `time_us`, counted back from the next change."""
 
     def close(self) -> None:
         """Delete the temporary files."""
@@ -91,6 +93,8 @@ class Changes:
         author, revision = change.author, change.item.mod_revision
         is_in_cut = revision <= self._groups[group - 1].cut
         if group in self._late_groups or change.time_us > self._time_us or not is_in_cut:
+            if change.log_time and (ahead_us := change.time_us - self._time_us) > 0:
+                self.later_log_times.setdefault(group, change.log_time - ahead_us // 1000)
             self._late_groups.add(group)
             unit = author.transaction or f"{group} {revision}"
             prepared_us = (author.started_us or change.time_us) if author.transaction else None

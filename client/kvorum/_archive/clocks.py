@@ -9,7 +9,6 @@ from collections.abc import Sequence
 
 from kvorum._archive.change_feed import Cut
 from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
-from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 
 TOLERANCE_US = 250_000
 """Smaller errors of the leaders' clocks are ignored."""
@@ -17,14 +16,12 @@ TOLERANCE_US = 250_000
 OFFSET_TOLERANCE_US = 60_000_000
 """The tolerance between wall clocks. Two segments may come from followers on different machines."""
 
-CHANGE_TOLERANCE_US = 20_000_000
-"""A change is dated when it is proposed, and an election can delay its commit."""
-
 DRIFT_MAX = 0.001
 """NTP changes the rate of each of two clocks by up to 500 ppm."""
 
 
-def _tolerance_us(last: SegmentHeader, cut: Cut) -> float:
+def tolerance_us(last: SegmentHeader, cut: Cut) -> float:
+    """Return the largest change of an origin since `last` that is not taken for a step."""
     # A partition may have moved to another of the current leaders, whose clocks differ.
     return TOLERANCE_US + cut.skew_us + elapsed_us(last, cut, None) * DRIFT_MAX
 
@@ -43,11 +40,11 @@ def elapsed_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
 
 def was_clock_set_back(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
     """Return whether a leader's clock was set back between the segment `last` and `cut`."""
-    tolerance_us = _tolerance_us(last, cut)
-    if cut.time_us < last.time_us - tolerance_us or _step_us(cut, earlier) < 0:
+    allowed_us = tolerance_us(last, cut)
+    if cut.time_us < last.time_us - allowed_us or _step_us(cut, earlier) < 0:
         return True
     return any(
-        before.HasField("log_origin_us") and now.log_origin_us < before.log_origin_us - tolerance_us
+        before.HasField("log_origin_us") and now.log_origin_us < before.log_origin_us - allowed_us
         for before, now in zip(last.groups, cut.groups, strict=True)
     )
 
@@ -58,8 +55,10 @@ def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
         return True
     if earlier is None:
         # A restarted follower has no monotonic reference. If the clock had been set back and has
-        # now passed its old value, it may have been corrected.
-        return last.time_us < last.previous_run_end_us <= cut.time_us
+        # now passed its old value faster than the log time, it may have been corrected.
+        uncounted_us = cut.time_us - last.time_us - elapsed_us(last, cut, None)
+        has_passed = last.time_us < last.previous_run_end_us <= cut.time_us
+        return has_passed and uncounted_us > tolerance_us(last, cut)
     # The offset does not change if the follower and the leaders share the clock that was set.
     return _step_us(cut, earlier) != 0
 
@@ -91,40 +90,3 @@ def interrupted_groups(last: SegmentHeader, ends: Sequence[SegmentGroup], cut: C
         if abs(now.log_origin_us - origin_us) > max(TOLERANCE_US, idle_us):
             groups.add(group)
     return groups
-
-
-class ChangeTimes:
-    """Checks the times of one partition's changes in the segment `header`, which follows `last`.
-
-    This reveals a clock that was wrong only between two cuts.
-    """
-
-    def __init__(self, last: SegmentHeader, header: SegmentHeader, group: int, cut: Cut) -> None:
-        self._end = header.groups[group - 1]
-        self._end_us = header.time_us
-        self._latest_us = header.since_us
-        self._tolerance_us = CHANGE_TOLERANCE_US + cut.skew_us
-        self._origin_tolerance_us = _tolerance_us(last, cut)
-        self._start = last.groups[group - 1] if last.groups else SegmentGroup()
-        self._origin_us = self._start.log_origin_us
-
-    def accept(self, page: ChangePage) -> bool:
-        """Return whether the times of the next changes are in order and within the segment."""
-        return all(self._accept_time(one) and self._accept_origin(one) for one in page.changes)
-
-    def _accept_time(self, change: HistoryEvent) -> bool:
-        if change.time_us < self._latest_us - self._tolerance_us:
-            return False
-        self._latest_us = max(self._latest_us, change.time_us)
-        is_before_end = change.item.mod_revision <= self._end.start
-        return not is_before_end or change.time_us <= self._end_us + self._tolerance_us
-
-    def _accept_origin(self, change: HistoryEvent) -> bool:
-        # A change near a cut may be on its other side. Nodes of release 0.5 send the log time 0.
-        if not self._start.log_time < change.log_time <= self._end.log_time:
-            return True
-        origin_us = change.time_us - change.log_time * 1000
-        if origin_us < self._origin_us - self._origin_tolerance_us:
-            return False
-        self._origin_us = max(self._origin_us, origin_us)
-        return origin_us <= self._end.log_origin_us + self._origin_tolerance_us

@@ -1,6 +1,7 @@
 """Run ``kvorum backup follow``. All its state can be read from the archive again."""
 
 import asyncio
+import io
 import math
 import tempfile
 import time
@@ -11,13 +12,14 @@ from functools import partial
 from typing import BinaryIO, NoReturn
 
 from kvorum._archive.change_feed import ChangeFeed, Cut
-from kvorum._archive.clocks import ChangeTimes, interrupted_groups
+from kvorum._archive.clocks import interrupted_groups
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import time_text
 from kvorum._archive.merge import scratch_errors
 from kvorum._archive.objects import Archive, Show, show_nothing
 from kvorum._archive.reporter import Reporter
 from kvorum._archive.segment_file import SegmentWriter
+from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import Damaged, Store, StoreFailed, StoreFull
 from kvorum._archive.tail import NewBase, Tail, append
 from kvorum._archive.upkeep import (
@@ -39,6 +41,7 @@ from kvorum._errors import (
 )
 from kvorum_proto.amounts import human_size
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
+from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.threads import in_daemon_thread
 
 FINISH_SECONDS = 8
@@ -56,6 +59,16 @@ class Options:
     interval_seconds: float
     report: Callable[[str, str], None]
     progress: Callable[[str], AbstractContextManager[Show]]
+
+
+@dataclass(frozen=True, slots=True)
+class _Draft:
+    """The `header` of the segment from `tail` to `cut`, and the `new` base that it was offered."""
+
+    header: SegmentHeader
+    tail: Tail
+    cut: Cut
+    new: NewBase | None
 
 
 class _BaseBackoff:
@@ -102,7 +115,10 @@ class Follower:
         self._is_chain_verified = False
         self._damage_by_base: dict[str, str] = {}
         self._earlier_cut: Cut | None = None
-        self._idle_header = SegmentHeader()
+        self._idle: _Draft | None = None
+        """The last idle step since the tail. It is stored only if a gap follows."""
+        self._unconfirmed: _Draft | None = None
+        """An upload that may have succeeded although it was not acknowledged."""
         self._keep_us = DEFAULT_KEEP_US
         self._has_delete_failed = False
 
@@ -139,7 +155,7 @@ class Follower:
     async def _append_last(self) -> None:
         # Another follower, or an upload of the cancelled step, may take the segment's number.
         while True:
-            self._tail = await in_daemon_thread(lambda: self._tail.refreshed(self._archive))
+            await self._refresh_tail()
             cut = await self._feed.cut()
             await self._check_history(cut)
             if self._tail.problem:  # there is no time for a base
@@ -166,14 +182,7 @@ class Follower:
 
     async def step(self) -> None:
         """Archive the changes up to now, unless another follower is doing so."""
-        known = self._tail
-        read = Tail.read if self._is_tail_suspect else known.refreshed
-        self._is_tail_suspect = False
-        self._tail = await in_daemon_thread(lambda: read(self._archive))
-        if known.last.header.number and not self._tail.last.header.number:
-            self._reporter.add_damage(f"the segments of {self._archive.location} were lost")
-        if self._tail.number > known.number and not self._tail.problem:
-            self._earlier_cut = None
+        if await self._refresh_tail() and not self._tail.problem:
             return self._enter("standby", "another follower is writing the archive; standing by")
         await self._check_chain()
         try:
@@ -184,12 +193,31 @@ class Follower:
             raise
         except Compacted:
             unused = self._new if self._tail.problem else None
-            end = time_text(self._tail.last.header.time_us)
+            end = time_text(self._last_header().time_us)
             gap = f"the changes after {end} were compacted, so the archive has a gap"
             self._tail, self._new = replace(self._tail, problem=self._tail.problem or gap), None
             if unused:
                 await self._discard(unused.base)
             await self._append()
+
+    async def _refresh_tail(self) -> bool:
+        """Read the current tail. Return whether another follower has appended."""
+        known = self._tail
+        read = Tail.read if self._is_tail_suspect else known.refreshed
+        self._is_tail_suspect = False
+        self._tail = await in_daemon_thread(lambda: read(self._archive))
+        if known.last.header.number and not self._tail.last.header.number:
+            self._reporter.add_damage(f"the segments of {self._archive.location} were lost")
+        if self._unconfirmed and self._unconfirmed.header == self._tail.last.header:
+            self._note_stored(self._unconfirmed)
+            return False
+        if self._tail.last.checksum != known.last.checksum:
+            self._earlier_cut = None
+            self._idle = None
+        return self._tail.number > known.number
+
+    def _last_header(self) -> SegmentHeader:
+        return self._idle.header if self._idle else self._tail.last.header
 
     async def _check_chain(self) -> None:
         """Give the tail a problem if its chain was damaged when this follower started."""
@@ -220,10 +248,9 @@ class Follower:
             self._tail = tail.damaged(str(damage))
             return
         # An idle step stores no segment, but it shows for how long the partitions have been idle.
-        is_idle = self._idle_header.previous == tail.last.checksum
-        last = self._idle_header if is_idle else tail.last.header
+        last = self._last_header()
         if loss := await self._find_loss(last, ends, cut):
-            gap = f"the archive has a gap after {time_text(tail.last.header.time_us)}"
+            gap = f"the archive has a gap after {time_text(last.time_us)}"
             self._tail = replace(tail, problem=f"{loss}, so {gap}")
 
     async def _find_loss(self, last: SegmentHeader, ends: Sequence[SegmentGroup], cut: Cut) -> str:
@@ -241,6 +268,10 @@ class Follower:
     async def _append(self) -> None:
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
         await self._check_history(cut)
+        if self._idle and (problem := self._tail.problem) and not self._tail.is_damaged:
+            if not await self._save_idle(self._idle):
+                return
+            self._tail = replace(self._tail, problem=problem)
         tail = self._tail
         if tail.is_damaged:
             self._reporter.add_damage(tail.problem)
@@ -262,26 +293,53 @@ class Follower:
     async def _save_segment(self, cut: Cut, *, even_if_idle: bool = False) -> bool:
         """Complete the archive up to `cut`. Return False if another follower was first."""
         await self._update_keep()
-        tail, new = self._tail, self._new
-        header = tail.next_header(cut, new, self._oldest, self._earlier_cut)
+        header = self._tail.next_header(cut, self._new, self._oldest, self._earlier_cut)
+        header.cluster_id = bytes.fromhex(self._archive.cluster)
         header.keep_us = self._keep_us
-        if even_if_idle or tail.needs(header):
-            appended = await self._write(header, cut)
-            if appended is None:
+        draft = _Draft(header, self._tail, cut, self._new)
+        if even_if_idle or self._tail.needs(header):
+            if not await self._write(draft):
                 return False
-            self._tail, self._oldest, self._earlier_cut = appended, 0, cut
-            if self._new is new:  # otherwise `renew_base` finished during the write
-                self._new = None
-            if 0 < tail.last.header.time_us < header.since_us:
-                self._reporter.add_gap(tail.last.header.time_us, header.since_us)
-            if header.since_us != tail.last.header.time_us and not tail.problem:
-                times = f"{time_text(tail.last.header.time_us)} and {time_text(header.time_us)}"
-                self._options.report("warning", f"a clock was set between the saves at {times}")
+            if self._tail.last.header is not header:  # only the idle time was stored
+                return await self._save_segment(cut, even_if_idle=even_if_idle)
         else:
-            self._idle_header = header
+            self._idle = draft
             self._earlier_cut = self._earlier_cut or cut
         await self._reporter.send(cut.time_us, self._keep_us)
         return True
+
+    async def _save_idle(self, idle: _Draft) -> bool:
+        """Store an idle step, so that the following gap does not include the idle time."""
+        file = io.BytesIO()
+        return await self._store(idle, file, SegmentWriter(file, idle.header).finish())
+
+    async def _store(self, draft: _Draft, file: BinaryIO, checksum: bytes) -> bool:
+        """Append the segment in `file`. Return False if the archive has another tail by now."""
+        is_intact = partial(draft.tail.is_intact, self._archive)
+        if draft.header.previous and not await in_daemon_thread(is_intact):
+            self._is_tail_suspect = True
+            return False
+        self._unconfirmed = draft
+        tail = await in_daemon_thread(partial(append, self._archive, draft.header, file, checksum))
+        if tail is None:
+            return False
+        self._tail = tail
+        self._note_stored(draft)
+        return True
+
+    def _note_stored(self, draft: _Draft) -> None:
+        self._earlier_cut = draft.cut
+        self._oldest = 0
+        self._idle = None
+        self._unconfirmed = None
+        if self._new is draft.new:  # otherwise `renew_base` finished during the write
+            self._new = None
+        header, last_us = draft.header, draft.tail.last.header.time_us
+        if 0 < last_us < header.since_us:
+            self._reporter.add_gap(last_us, header.since_us)
+        if header.since_us != last_us and not draft.tail.problem:
+            times = f"{time_text(last_us)} and {time_text(header.time_us)}"
+            self._options.report("warning", f"a clock was set between the saves at {times}")
 
     async def _update_keep(self) -> None:
         if self._options.keep_seconds is not None:
@@ -295,32 +353,38 @@ class Follower:
             text = f"keeping the archive's retention of {keep_us / DAY_US:g} days"
             self._options.report("retention", f"{text}; --keep changes it")
 
-    async def _write(self, header: SegmentHeader, cut: Cut) -> Tail | None:
-        header.cluster_id = bytes.fromhex(self._archive.cluster)
+    async def _write(self, draft: _Draft) -> bool:
+        """Store `draft`, or instead the idle step before it if `draft` has a gap."""
+        header = draft.header
         is_behind = header.time_us - header.since_us > UPKEEP_SECONDS * 1e6
         if is_behind and self._state[0] != "retrying":
             self._enter("catching_up", f"reading the changes since {time_text(header.since_us)}")
         is_quiet = self._state[0] == "following" or self._saving.locked()
         bar = nullcontext(show_nothing) if is_quiet else self._options.progress("catching up")
         with scratch_errors(None), tempfile.TemporaryFile() as file, bar as show:
-            while (checksum := await self._copy_changes(file, header, cut, show)) is None:
-                # Only the state at the end is certain. The header is first, so the file restarts.
-                header.since_us = header.time_us
+            times = SegmentTimes(draft.tail.last.header, header, draft.cut, self._earlier_cut)
+            checksum = await self._copy_changes(file, header, times.add, show)
+            if self._idle and times.has_gap and not draft.tail.problem:
+                return await self._save_idle(self._idle)
+            if times.update_header():  # the header is first, so the file restarts
                 file.truncate(file.seek(0))
+                checksum = await self._copy_changes(file, header, lambda *_: None, show)
             if not await self._feed.continues(header.groups):
                 raise ArchiveError("the cluster lost changes while they were being read")
-            return await in_daemon_thread(partial(append, self._archive, header, file, checksum))
+            return await self._store(draft, file, checksum)
 
     async def _copy_changes(
-        self, file: BinaryIO, header: SegmentHeader, cut: Cut, show: Show
-    ) -> bytes | None:
-        """Write a segment and return its checksum, or None if a change contradicts its times."""
+        self,
+        file: BinaryIO,
+        header: SegmentHeader,
+        observe: Callable[[int, ChangePage], None],
+        show: Show,
+    ) -> bytes:
+        """Write a segment, pass each page to `observe`, and return the checksum."""
         writer = SegmentWriter(file, header)
         for group, one in enumerate(header.groups, 1):
-            times = ChangeTimes(self._tail.last.header, header, group, cut)
             async for page in self._feed.pages(group, one.after, one.through):
-                if header.since_us < header.time_us and not times.accept(page):
-                    return None
+                observe(group, page)
                 writer.page(group, page)
                 show(f"partition {group} of {len(header.groups)}", file.tell(), None)
         return writer.finish()

@@ -141,16 +141,16 @@ class Index:
         if not covering:
             self._reject(time_us, reached[0] if reached else None)
         found = covering[0]
-        # The time may also have occurred in a gap of another run, or in the gap that ends that run.
+        # The time may also have occurred in a gap of another run, or in a gap between two runs.
         may_recur = any(
             self._gap_may_contain(time_us, one, is_later=one.number > found.number)
             for one in reached
             if one is not found
         ) or any(
-            last.time_us < time_us <= following.previous_run_end_us
+            self._run_start_may_contain(time_us, last, following)
             for (last, _), (following, _) in pairwise(runs)
         )
-        if len(covering) > 1 or may_recur:
+        if len(covering) > 1 or may_recur or (run is None and self._may_be_expired(time_us, found)):
             choices = " or ".join(f"{self.archive.location}/run-{o.run_start}" for o in covering)
             raise InvalidArchive(
                 f"{time_text(time_us)} is ambiguous, because a clock was set back; give {choices} "
@@ -177,19 +177,33 @@ class Index:
     def _gap_may_contain(self, time_us: int, following: SegmentHeader, *, is_later: bool) -> bool:
         """Return whether `time_us` may have occurred in the gap before the segment `following`.
 
-        `is_later` is whether that segment was saved after one that has the time. If a clock was set
-        forward in the gap, only the times near its two ends have occurred.
+        `is_later` is whether that segment was saved after one that has the time.
         """
-        if time_us >= following.since_us - following.elapsed_us:
+        if _gap_shows(following, time_us):
             return True
         if is_later and following.number == following.run_start:
             return False
-        if not is_later and not following.previous:  # the changes were never saved
+        # After a disk snapshot, not even the log time shows for how long the gap has lasted.
+        if not is_later and not following.previous and not following.is_gap_measured:
             return True
         before = self.archive.first_readable([following.number - 1])
-        if before is None or before.header.base.first_segment < self.newest.oldest_segment:
+        return before is None or before.header.base.first_segment < self.newest.oldest_segment
+
+    def _run_start_may_contain(
+        self, time_us: int, last: SegmentHeader, following: SegmentHeader
+    ) -> bool:
+        """Return whether `time_us` may have occurred between `last` and the run of `following`."""
+        first = self.archive.first_readable([following.run_start])
+        if first and _gap_shows(first.header, time_us):
             return True
-        return 0 < time_us - before.header.time_us <= following.elapsed_us
+        is_damaged = first is None or last.number + 1 < following.run_start
+        return is_damaged and last.time_us < time_us <= following.previous_run_end_us
+
+    def _may_be_expired(self, time_us: int, found: SegmentHeader) -> bool:
+        """Return whether expired segments of an earlier run than `found` may have had `time_us`."""
+        newest = self.newest
+        is_old = newest.oldest_segment > 1 and time_us < newest.time_us - newest.keep_us
+        return is_old and time_us <= found.previous_run_end_us
 
     def _reject(self, time_us: int, following: SegmentHeader | None) -> NoReturn:
         oldest = self.newest.oldest_segment
@@ -208,6 +222,10 @@ class Index:
                     f"{text}: it has a gap from {time_text(before.time_us)} to {since}"
                 )
         raise NotCovered(f"{text}: it starts at {since}")
+
+
+def _gap_shows(header: SegmentHeader, time_us: int) -> bool:
+    return any(period.start_us < time_us < period.end_us for period in header.gap_times)
 
 
 def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:

@@ -73,6 +73,9 @@ class Merge:
             catalogs = self._collect(base, changes)
             # A change is preferred, because a disk snapshot may have set the log time back.
             log_times = self._previous_log_times() | changes.log_times
+            if not is_end:  # at the end, the next change may have been dated by another clock
+                for group, log_time in changes.later_log_times.items():
+                    log_times[group] = max(log_time, log_times.get(group, 0))
             # A partition's leases precede its items, but only the items of all partitions show
             # which leases it needs.
             groups = []
@@ -126,7 +129,7 @@ class Merge:
         return header
 
     def _position(self, saved: BackupGroup, log_times: dict[int, int]) -> BackupGroup:
-        """Move `saved` to `time_us`. The partitions had reached `log_times` before then."""
+        """Move `saved` to `time_us`. The partitions had reached `log_times` by then."""
         end = self.target.groups[saved.group - 1]
         # TTLs and delayed jobs depend on the log time, which stops while the cluster is down. The
         # base is not a lower bound, because it may have been saved after `time_us`.

@@ -9,6 +9,7 @@ from kvorum._archive.change_feed import Cut, digest_of
 from kvorum._archive.clocks import elapsed_us, was_clock_set, was_clock_set_back
 from kvorum._archive.objects import Archive, Segment, revision_max, segment_name
 from kvorum._archive.segment_file import SegmentWriter
+from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
 from kvorum_proto.archive_pb2 import ArchiveBase, SegmentGroup, SegmentHeader
 from kvorum_proto.wire.backup_file import checksum_of
@@ -76,6 +77,11 @@ class Tail:
         needed = segment_name(tail.number - 1), tail.last.header.base.file.name
         return tail if all(name and archive.exists(name) for name in needed) else Tail.read(archive)
 
+    def is_intact(self, archive: Archive) -> bool:
+        """Return whether `last` is still stored. Another follower reuses a lost number."""
+        stored = archive.first_readable([self.last.header.number])
+        return stored is not None and stored.checksum == self.last.checksum
+
     def ends(self, archive: Archive) -> Sequence[SegmentGroup]:
         """Return the last archived revision of each partition, with its digest if it is known."""
         last = self.last.header
@@ -100,6 +106,7 @@ class Tail:
         last = self.last.header
         header = SegmentHeader(number=self.number, groups=cut.groups)
         self._set_times(header, cut, earlier)
+        SegmentTimes(last, header, cut, earlier).update_header()
         self._set_revisions(header, new)
         self._set_base(header, new)
         header.catalog_digest = checksum_of(cut.catalog)
@@ -113,11 +120,10 @@ class Tail:
     def _set_times(self, header: SegmentHeader, cut: Cut, earlier: Cut | None) -> None:
         last = self.last.header
         header.clock_offset_us = cut.clock_offset_us
-        header.elapsed_us = elapsed_us(last, cut, earlier)
         if not last.number or was_clock_set_back(last, cut, earlier):
             # A lookup bisects the times of a run, so no time may occur twice in it.
             header.run_start = self.number
-            header.previous_run_end_us = last.time_us + header.elapsed_us
+            header.previous_run_end_us = last.time_us + elapsed_us(last, cut, earlier)
             header.since_us = header.time_us = cut.time_us
             return
         header.run_start = last.run_start

@@ -6,6 +6,7 @@ import pytest
 
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.lookup import NotCovered
+from kvorum._archive.store import DirectoryStore
 from tests.archive_model.site import Site as SimulatedSite
 from tests.integration.recovery.test_archive import Site
 
@@ -170,8 +171,7 @@ def test_time_just_before_a_base_has_its_own_remaining_ttl(run):
         await asyncio.sleep(30)
         await follower.renew_base()
         await follower.step()
-        (lease,) = site.state(moment)[2].values()
-        assert round(lease.remaining_ms / 1000) == 90
+        assert remaining_seconds(site, moment) == 90
 
     run(program)
 
@@ -185,7 +185,180 @@ def test_key_that_follows_a_harmless_disk_snapshot_has_its_remaining_ttl(run):
         await site.kv.put("k", "1", ttl=100)
         moment = cluster.now_us + 1_000_000
         await save(site)
-        (lease,) = site.state(moment)[2].values()
-        assert round(lease.remaining_ms / 1000) == 99
+        assert remaining_seconds(site, moment) == 99
+
+    run(program)
+
+
+def remaining_seconds(site, moment):
+    (lease,) = site.state(moment)[2].values()
+    return round(lease.remaining_ms / 1000)
+
+
+@pytest.mark.parametrize("cause", ["step", "misdated write", "compaction", "disk snapshot"])
+def test_idle_time_before_a_gap_is_restorable(run, cause):
+    async def program(cluster, site):
+        snapshot = cluster.snapshot()
+        follower = await site.follower()
+        await site.write(follower, "1")
+        await follow_idle(site, follower, 60)
+        moment = cluster.now_us - 1_000_000
+        if cause == "disk snapshot":
+            await restart(cluster, snapshot)
+        cluster.set_leader_error(30 if cause in ("step", "misdated write") else 0)
+        await site.kv.put("k", "2")
+        if cause == "misdated write":
+            cluster.set_leader_error(0)
+        if cause == "compaction":
+            await compact(site.kv)
+        await follower.step()
+        assert len(site.report().periods) == 2
+        assert (site.value(moment), site.value()) == (b"1", b"2")
+
+    run(program)
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_time_that_a_measured_step_has_skipped_is_not_ambiguous(run, has_snapshot):
+    async def program(cluster, site):
+        snapshot = cluster.snapshot()
+        follower = await site.follower()
+        await site.write(follower, "1")
+        await follow_idle(site, follower, 60)
+        if has_snapshot:
+            await restart(cluster, snapshot)
+        for error in (30, 0):
+            cluster.set_leader_error(error)
+            await site.write(follower, "2")
+        await asyncio.sleep(15)
+        moment = cluster.now_us
+        await site.write(follower, "3")
+        assert site.value(moment - 1_000_000) == b"2"
+
+    run(program)
+
+
+def test_write_after_a_step_back_limits_the_ambiguous_times(run):
+    async def program(cluster, site):
+        follower = await site.follower()
+        cluster.set_leader_error(30)
+        await site.write(follower, "1")
+        cluster.set_leader_error(0)
+        start_us = cluster.now_us
+        await asyncio.sleep(5)
+        await site.kv.put("k", "2")
+        for _ in range(2):
+            await asyncio.sleep(25)
+            await follower.step()
+        await site.write(follower, "3")
+        # The clock may have been 30 s ahead until the write, but not until the next save.
+        with pytest.raises(InvalidArchive, match="is ambiguous"):
+            site.state(start_us + 33_000_000)
+        assert site.value(start_us + 37_000_000) == b"2"
+
+    run(program)
+
+
+def test_time_of_a_clock_that_only_a_write_has_shown_is_ambiguous(run):
+    async def program(cluster, site):
+        follower = await site.follower()
+        cluster.set_leader_error(15)
+        await site.write(follower, "1")
+        await asyncio.sleep(20)
+        await site.write(follower, "2")
+        cluster.set_leader_error(0)
+        await site.kv.put("k", "3")
+        await asyncio.sleep(1)
+        moment = cluster.now_us - 500_000
+        cluster.set_leader_error(3600)
+        await follower.step()
+        with pytest.raises(InvalidArchive, match="is ambiguous"):
+            site.state(moment)
+
+    run(program)
+
+
+def test_misdated_write_after_a_harmless_disk_snapshot_leaves_a_gap(run):
+    async def program(cluster, site):
+        snapshot = cluster.snapshot()
+        await asyncio.sleep(300)
+        await save(site)
+        await restart(cluster, snapshot)
+        cluster.set_leader_error(5)
+        await site.kv.put("k", "1")
+        moment = cluster.now_us + 1_000_000
+        cluster.set_leader_error(0)
+        await save(site)
+        with pytest.raises(NotCovered, match="has a gap"):
+            site.state(moment)
+
+    run(program)
+
+
+def test_step_back_that_an_outage_hides_restores_the_state_that_the_clock_has_shown(run):
+    async def program(cluster, site):
+        await site.kv.put("k", "1")
+        shown_us = cluster.now_us + 100_000
+        await asyncio.sleep(0.4)
+        await site.kv.put("k", "2")
+        cluster.set_leader_error(-0.7)
+        await restart(cluster)
+        await save(site)
+        assert site.value(shown_us) == b"1"
+
+    run(program)
+
+
+@pytest.mark.parametrize("cause", ["outage", "step"])
+def test_remaining_ttl_is_exact_until_the_last_write_before_a_pause(run, cause):
+    async def program(cluster, site):
+        await site.kv.put("k", "1", ttl=100)
+        start_us = cluster.now_us
+        await asyncio.sleep(10)
+        await site.kv.put("other", "")
+        await asyncio.sleep(10)
+        if cause == "step":
+            cluster.set_leader_error(30)
+        else:
+            cluster.kill_node()
+            await asyncio.sleep(30)
+            cluster.start_node()
+        await save(site)
+        # After that write, the pause may have started at any time, so no time is deducted.
+        times = [start_us + seconds * 1_000_000 for seconds in (5, 15)]
+        assert [remaining_seconds(site, moment) for moment in times] == [95, 90]
+
+    run(program)
+
+
+def test_follower_does_not_continue_a_segment_that_was_replaced(run):
+    async def program(_cluster, site):
+        first, second = await site.follower(), await site.follower()
+        await site.write(first, "1")
+        site.files("segments")[-1].unlink()
+        await site.write(second, "2")
+        for value in "34":
+            await site.write(first, value)
+        assert (site.report().problems, site.value()) == ([], b"4")
+
+    run(program)
+
+
+class LostResponses(DirectoryStore):
+    """Behaves like an S3 client that has repeated each successful upload of a segment."""
+
+    def create(self, name, file):
+        return super().create(name, file) and "/segments/" not in name
+
+
+def test_follower_recognizes_its_segment_after_a_lost_response(run):
+    async def program(cluster, site):
+        follower = await site.follower(store=LostResponses(site.root))
+        await site.write(follower, "1")
+        cluster.set_leader_error(5)
+        for value in "23":
+            await site.write(follower, value)
+        assert "standby" not in site.events
+        assert ["a clock was set" in text for text in site.warnings] == [True]
 
     run(program)

@@ -11,9 +11,10 @@ from kvorum._archive.changes import Changes
 from kvorum._archive.clocks import was_clock_set
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.lookup import Index, NotCovered, is_archive, locate
-from kvorum._archive.objects import Archive
+from kvorum._archive.objects import Archive, segment_name
 from kvorum._archive.s3_store import S3Store, reason_of
 from kvorum._archive.segment_file import SegmentReader, SegmentWriter
+from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import DirectoryStore
 from kvorum._archive.tail import NewBase, Tail, append
 from kvorum._archive.upkeep import DAY_US, inherited_keep_us
@@ -100,6 +101,37 @@ def test_clock_that_was_30_seconds_ahead_leaves_a_gap(tmp_path):
     assert index.at(1035 * SECOND).number == 5
     with pytest.raises(NotCovered, match="has a gap"):
         index.at(1025 * SECOND)
+
+
+def test_gap_lists_the_times_of_a_clock_that_only_a_change_has_shown():
+    last = SegmentHeader(time_us=100 * SECOND, groups=[{"log_origin_us": 100 * SECOND}])
+    groups = [SegmentGroup(log_time=10_000, log_origin_us=100 * SECOND)]
+    header = SegmentHeader(number=2, previous=b"1", time_us=110 * SECOND, groups=groups)
+    times = SegmentTimes(last, header, Cut(110 * SECOND, 0, groups, b""), None)
+    times.add(1, ChangePage(changes=[{"time_us": 54 * SECOND, "log_time": 4000}]))
+    assert times.update_header()
+    periods = [(one.start_us / SECOND, one.end_us / SECOND) for one in header.gap_times]
+    assert (periods, header.run_start) == ([(50, 60), (100, 110)], 2)
+
+
+@pytest.mark.parametrize(("log_seconds", "is_set"), [(40, False), (10, True)])
+def test_clock_that_passes_its_old_value_with_the_log_time_was_not_set(log_seconds, is_set):
+    last = SegmentHeader(previous_run_end_us=20 * SECOND, groups=[{}])
+    cut = Cut(40 * SECOND, 0, [SegmentGroup(log_time=log_seconds * 1000)], b"")
+    assert was_clock_set(last, cut, None) == is_set
+
+
+def test_time_that_an_expired_run_may_have_had_is_ambiguous(tmp_path):
+    archive = archive_of(tmp_path, [(t, t) for t in (1000, 2000, 1400, 1600)])
+    # The retention has left only the second run.
+    for number in (3, 4):
+        header = archive.segment(number).header
+        header.base.first_segment = header.oldest_segment = 3
+        archive.delete(segment_name(number))
+        append(archive, header, file := io.BytesIO(), SegmentWriter(file, header).finish())
+    with pytest.raises(InvalidArchive, match="is ambiguous"):
+        locate(archive.location, 1500 * SECOND)
+    assert locate(f"{archive.location}/run-3", 1500 * SECOND)[1].number == 4
 
 
 @pytest.mark.parametrize(("delay_seconds", "is_set"), [(0, True), (9, False)])

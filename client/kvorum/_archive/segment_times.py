@@ -1,0 +1,142 @@
+"""Compare the times of a segment's changes with those of its two ends.
+
+This reveals a clock that was wrong only between two cuts, and which times it has shown. A *reading*
+is a leader's clock together with the log time. Each cut and each change provides one.
+"""
+
+from collections.abc import Iterable
+
+from kvorum._archive.change_feed import Cut
+from kvorum._archive.clocks import elapsed_us, tolerance_us
+from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
+from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
+
+CHANGE_TOLERANCE_US = 20_000_000
+"""A change is dated when it is proposed, and an election can delay its commit."""
+
+Period = tuple[int, int]
+
+
+class SegmentTimes:
+    """The times in the segment `header`, which follows `last`. See `elapsed_us` for `earlier`."""
+
+    def __init__(
+        self, last: SegmentHeader, header: SegmentHeader, cut: Cut, earlier: Cut | None
+    ) -> None:
+        self._header = header
+        self._is_measured = earlier is not None and earlier.time_us == last.time_us
+        self._partitions = [
+            _PartitionTimes(last, header, group, cut, earlier) for group in range(len(last.groups))
+        ]
+
+    def add(self, group: int, page: ChangePage) -> None:
+        """Add the next changes of `group`."""
+        # After a new base, the changes may belong to another history than `last`.
+        if self._header.previous:
+            for change in page.changes:
+                self._partitions[group - 1].add(change)
+
+    @property
+    def has_gap(self) -> bool:
+        """Whether only the state at the end of the segment is certain."""
+        is_gap = self._header.since_us == self._header.time_us
+        return is_gap or any(times.is_misdated or times.was_set_back for times in self._partitions)
+
+    def update_header(self) -> bool:
+        """Describe the gap in the header, if there is one. Return whether the header changed."""
+        header = self._header
+        if not self.has_gap:
+            return False
+        original = header.SerializeToString()
+        header.since_us = header.time_us
+        if any(times.was_set_back for times in self._partitions):
+            header.run_start = header.number
+        # Each partition may have another leader, so its readings do not limit the other clocks.
+        periods = (period for times in self._partitions for period in times.periods())
+        header.is_gap_measured = self._is_measured
+        header.ClearField("gap_times")
+        for start_us, end_us in _union(periods):
+            header.gap_times.add(start_us=start_us, end_us=end_us)
+        return header.SerializeToString() != original
+
+
+class _PartitionTimes:
+    def __init__(
+        self, last: SegmentHeader, header: SegmentHeader, index: int, cut: Cut, earlier: Cut | None
+    ) -> None:
+        self._start: SegmentGroup = last.groups[index]
+        self._end: SegmentGroup = header.groups[index]
+        self._end_us = header.time_us
+        self._change_tolerance_us = CHANGE_TOLERANCE_US + cut.skew_us
+        self._tolerance_us = tolerance_us(last, cut)
+        counted_us = (self._end.log_time - self._start.log_time) * 1000
+        self._paused_us = elapsed_us(last, cut, earlier) - counted_us
+        """The time that the log time has not counted. It may lie between any two readings."""
+        self._latest_us = header.since_us
+        self._origin_us = self._start.log_origin_us
+        self._reading = last.time_us, self._start.log_time
+        self._period_start_us = last.time_us
+        self._periods: list[Period] = []
+        self.is_misdated = False
+        self.was_set_back = False
+
+    def add(self, change: HistoryEvent) -> None:
+        self._check_order(change)
+        if self._is_reading(change):
+            self._check_origin(change)
+            if step := self._step_to(change.time_us, change.log_time):
+                self._periods.append((self._period_start_us, step[0]))
+                self._period_start_us = step[1]
+            self._reading = change.time_us, change.log_time
+
+    def periods(self) -> list[Period]:
+        """Return the times that the clock may have shown between the two cuts."""
+        if step := self._step_to(self._end_us, self._end.log_time):
+            return [*self._periods, (self._period_start_us, step[0]), (step[1], self._end_us)]
+        return [*self._periods, (self._period_start_us, self._end_us)]
+
+    def _check_order(self, change: HistoryEvent) -> None:
+        is_early = change.time_us < self._latest_us - self._change_tolerance_us
+        is_before_end = change.item.mod_revision <= self._end.start
+        is_late = is_before_end and change.time_us > self._end_us + self._change_tolerance_us
+        self.is_misdated |= is_early or is_late
+        self._latest_us = max(self._latest_us, change.time_us)
+
+    def _is_reading(self, change: HistoryEvent) -> bool:
+        # A change near a cut may be on its other side. Nodes of release 0.5 send the log time 0.
+        if not 0 < change.log_time <= self._end.log_time:
+            return False
+        # A disk snapshot sets the log time back, which increases the origin.
+        has_new_origin = _origin_us(change) > self._start.log_origin_us + self._tolerance_us
+        return change.log_time > self._start.log_time or has_new_origin
+
+    def _check_origin(self, change: HistoryEvent) -> None:
+        origin_us = _origin_us(change)
+        self._origin_us = max(self._origin_us, origin_us)
+        if self._origin_us > min(origin_us, self._end.log_origin_us) + self._tolerance_us:
+            self.was_set_back = True
+
+    def _step_to(self, time_us: int, log_time: int) -> tuple[int, int] | None:
+        """If the clock may have been set since the previous reading, return the latest time that
+        it has shown before that, and the earliest time after it.
+        """
+        previous_us, previous_log_time = self._reading
+        counted_us = (log_time - previous_log_time) * 1000
+        if abs(time_us - previous_us - counted_us) <= self._tolerance_us:
+            return None
+        duration_us = max(0, counted_us + self._paused_us)
+        return previous_us + duration_us, time_us - duration_us
+
+
+def _origin_us(change: HistoryEvent) -> int:
+    return change.time_us - change.log_time * 1000
+
+
+def _union(periods: Iterable[Period]) -> list[Period]:
+    union: list[Period] = []
+    for start_us, end_us in sorted(periods):
+        if union and start_us <= union[-1][1]:
+            union[-1] = union[-1][0], max(union[-1][1], end_us)
+        elif start_us < end_us:
+            union.append((start_us, end_us))
+    return union
