@@ -11,6 +11,7 @@
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
     python -m bench availability   recovery from faults with TLS, auth and many clients
     python -m bench expiring       memory, restart and expiry with --keys keys that have a TTL
+    python -m bench window         the length of a one-second TTL while --keys other keys expire
     python -m bench history        memory, lists and updates with a full undo budget, and without
     python -m bench archive        lag, CPU time and restore of a continuous backup
 
@@ -59,6 +60,7 @@ BENCHMARKS = (
     "storage",
     "large",
     "expiring",
+    "window",
     "history",
     "archive",
     "scaling",
@@ -103,7 +105,9 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
         case "history":
             results = await history.measure(directory, gib or 0.5, seconds, rounds, _log)
         case "expiring":
-            results = await expiring.measure(directory, options.keys, rounds, _log)
+            results = await expiring.measure(expiring.drain, directory, options.keys, rounds, _log)
+        case "window":
+            results = await expiring.measure(expiring.window, directory, options.keys, rounds, _log)
         case "availability":
             results = availability.measure(directory, options.rows, rounds, options.clients, _log)
         case "storage":

@@ -4,12 +4,12 @@ import asyncio
 import contextlib
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from bench.large import TIMEOUT_SECONDS, Results, memory_bound_bytes
 from bench.machine import resident_megabytes
-from kvorum import AsyncClient, Put
+from kvorum import AsyncClient, GroupStatus, LeaseNotFound, Put
 from kvorum_server.config import MIB
 from tests.kit.cluster import Cluster
 
@@ -19,9 +19,16 @@ SAMPLE_KEYS = 20_000
 LOCKS, LOCK_TTL = 20, 3
 OPTIONS = ("--preferred-leader-wait-ms", "3600000")
 """A planned hand-over after the restart would count as an election."""
+WINDOW_TTL, POLL_SECONDS = 1, 0.02
+OBSERVED_SECONDS = 20
+"""How long ``window`` observes the expiry, unless it ends earlier."""
+
+Round = Callable[[Cluster, AsyncClient, int], Awaitable[dict[str, float]]]
 
 
-async def measure(directory: Path, keys: int, rounds: int, log: Callable[[str], None]) -> Results:
+async def measure(
+    run: Round, directory: Path, keys: int, rounds: int, log: Callable[[str], None]
+) -> Results:
     """Run each round on a new cluster."""
     results = Results()
     for _ in range(rounds):
@@ -30,7 +37,7 @@ async def measure(directory: Path, keys: int, rounds: int, log: Callable[[str], 
             try:
                 cluster.start()
                 async with AsyncClient(cluster.endpoints, timeout=TIMEOUT_SECONDS) as kv:
-                    values = await _round(cluster, kv, keys)
+                    values = await run(cluster, kv, keys)
             finally:
                 cluster.end()
         log(str(values))
@@ -38,12 +45,61 @@ async def measure(directory: Path, keys: int, rounds: int, log: Callable[[str], 
     return results
 
 
-async def _round(cluster: Cluster, kv: AsyncClient, keys: int) -> dict[str, float]:
-    # The common deadline must follow the load, whose duration a sample predicts.
+async def window(_: Cluster, kv: AsyncClient, keys: int) -> dict[str, float]:
+    """Measure how long TTLs of one second last while `keys` other keys expire."""
+    deadline = await _deadline(kv, keys, margin=1.3)
+    found = {"load, seconds": await _load(kv, keys, deadline)}
+    await asyncio.sleep(deadline - time.monotonic())
+    found["keys at the first window"] = (await _leader(kv)).leases
+    term, end = await _term(kv), time.monotonic() + OBSERVED_SECONDS
+
+    async def longest(lifetime: Callable[[AsyncClient], Awaitable[None]]) -> float:
+        seconds = 0.0
+        while not seconds or (time.monotonic() < end and (await _leader(kv)).leases > TXN_PUTS):
+            started = time.monotonic()
+            await lifetime(kv)
+            seconds = max(seconds, time.monotonic() - started)
+        return seconds
+
+    lengths = await asyncio.gather(*map(longest, (_count_hits, _read_token, _hold_lease)))
+    names = "window of a counter", "key with a TTL", "key with a lease"
+    found |= {f"longest {name}, seconds": one for name, one in zip(names, lengths, strict=True)}
+    found["keys after the last window"] = (await _leader(kv)).leases
+    found["elections"] = await _term(kv) - term
+    return found
+
+
+async def _count_hits(kv: AsyncClient) -> None:
+    key = f"window/{time.monotonic()}"
+    await kv.increment(key, ttl=WINDOW_TTL)
+    while await kv.increment(key, ttl=WINDOW_TTL) > 1:
+        await asyncio.sleep(POLL_SECONDS)
+
+
+async def _read_token(kv: AsyncClient) -> None:
+    await kv.put("token", "", ttl=WINDOW_TTL)
+    while await kv.get("token"):
+        await asyncio.sleep(POLL_SECONDS)
+
+
+async def _hold_lease(kv: AsyncClient) -> None:
+    with contextlib.suppress(LeaseNotFound):  # the lease has expired before the put
+        await kv.put("holder", "", lease=await kv.grant_lease(WINDOW_TTL))
+    while await kv.get("holder"):
+        await asyncio.sleep(POLL_SECONDS)
+
+
+async def _deadline(kv: AsyncClient, keys: int, margin: float) -> float:
+    """Return a time that follows the load of `keys` keys, whose duration a sample predicts."""
     await kv.put("ready", "")
     sample = min(keys, SAMPLE_KEYS)
     seconds = await _load(kv, sample, time.monotonic() + TIMEOUT_SECONDS)
-    deadline = time.monotonic() + 1.6 * seconds * keys / sample + 10
+    return time.monotonic() + margin * seconds * keys / sample + 10
+
+
+async def drain(cluster: Cluster, kv: AsyncClient, keys: int) -> dict[str, float]:
+    """Measure memory, a restart, and the time until all `keys` keys have expired."""
+    deadline = await _deadline(kv, keys, margin=1.6)
     found = {"load, seconds": await _load(kv, keys, deadline)}
     peak = _peak_mib(cluster)
     for node in cluster.nodes:
@@ -94,8 +150,13 @@ async def _expire(kv: AsyncClient, keys: int) -> dict[str, float]:
 
 
 async def _term(kv: AsyncClient) -> int:
+    return (await _leader(kv)).term
+
+
+async def _leader(kv: AsyncClient) -> GroupStatus:
     nodes = (await kv.cluster_status()).nodes
-    return max(group.term for node in nodes for group in node.groups if group.group)
+    groups = [group for node in nodes for group in node.groups if group.group]
+    return max(groups, key=lambda group: (group.term, group.role == "leader"))
 
 
 def _peak_mib(cluster: Cluster) -> float:

@@ -46,6 +46,12 @@ def test_availability_benchmark_serves_all_clients_after_a_failover(tmp_path: Pa
     assert result["rounds"]["kill-clients: failed puts"] == [0]
 
 
+@pytest.mark.slow
+def test_window_benchmark_measures_three_lifetimes(tmp_path: Path) -> None:
+    (result,) = run_benchmark(tmp_path, "window", "--keys", "300")
+    assert sum(name.startswith("longest") for name in result["rounds"]) == 3
+
+
 def test_large_benchmark_on_too_small_a_disk_exits_with_a_remedy() -> None:
     command = [sys.executable, "-m", "bench", "large", "--gib", "1e9"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
