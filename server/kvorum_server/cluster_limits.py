@@ -23,13 +23,17 @@ PEER_MESSAGE_BYTES = 15 * MIB - 64 * KIB
 ITEM_BYTES = 64
 """The overhead per item in a response, in addition to its key and value."""
 HOUR_MS = 3_600_000
+STEP_KEYS_MAX = 1000
+"""The number of keys that a node can delete in one piece without risking an election."""
+STEP_ITEMS_MAX = 10_000
+"""Likewise, the items in a result that is built in one piece: that of a txn or a list of leases."""
 
 _IN_MEMORY = "every replica keeps them in memory"
 _IN_FRAME = "a page must fit in one response"
 MAXIMA: Mapping[str, tuple[int, str]] = {
     "lease_keys_max": (100_000, "more keys cannot be deleted in one revision"),
     "leases_max": (10_000_000, _IN_MEMORY),
-    "range_keys_max": (10_000, "a longer step delays heartbeats"),
+    "range_keys_max": (STEP_ITEMS_MAX, "reading more keys in one piece delays heartbeats"),
     "request_id_retention_ms": (168 * HOUR_MS, "a full table rejects new ids for that long"),
     "request_ids_bytes_max": (64 * GIB, "compaction cannot free their disk space"),
     "scan_page_bytes_max": (CLIENT_MESSAGE_BYTES, _IN_FRAME),

@@ -225,7 +225,10 @@ class Config:
     )
     transaction_depth_max: int = _option(32, "Maximum nesting depth of a txn.", 1)
     range_keys_max: int = _option(
-        1000, "Maximum keys that one step of a range delete may delete.", 1
+        1000,
+        "Maximum keys of a range delete that returns previous values, or of a transaction's scans. "
+        "Other deletes run in steps of this size, up to 1000.",
+        1,
     )
     scan_page_keys_max: int = _option(1000, "Maximum items in one page of a scan.", 1)
     scan_page_bytes_max: int = _option(1 * MIB, "Maximum size of one page of a scan.", 1)

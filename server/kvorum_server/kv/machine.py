@@ -6,6 +6,7 @@ old revisions. This module connects them and has one handler per command.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -41,6 +42,7 @@ from kvorum_proto.levels import (
     RANGE_DELETE_IDS_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
+    SHORT_STEPS_LEVEL,
     SWEEP_BUDGET_LEVEL,
     SWEEP_LEVEL,
     UNDO_HISTORY_LEVEL,
@@ -50,6 +52,8 @@ from kvorum_proto.levels import (
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_proto.wire.transaction_ids import TICKET_BYTES
 from kvorum_server.cluster_limits import (
+    STEP_ITEMS_MAX,
+    STEP_KEYS_MAX,
     decode_limits,
     limits_key,
     stored_after,
@@ -119,6 +123,7 @@ class KvMachine:
 
     __slots__ = (
         "_admission",
+        "_command_config",
         "_format",
         "_group",
         "_handlers",
@@ -219,13 +224,22 @@ class KvMachine:
         self.config = config = with_stored(self.config, stored)
         self._sweep_keys_max = sweep_keys_max(config)
         self._leases.set_limits(config)
-        self._prefetcher.set_limits(config)
         self._queries.set_limits(config)
-        self._sweep.set_limits(config)
+        self._set_command_limits()
         self.pacing.set_limits(config)
         self._request_ids.set_limits(config, stored)
         self._sessions.set_limits(config, stored)
         self._transactions.set_limits(config, stored)
+
+    def _set_command_limits(self) -> None:
+        # The format decides, because a sweep that resumes after a restart has no entry.
+        config, step_keys = self.config, self.config.range_keys_max
+        if self._format >= rows_format(SHORT_STEPS_LEVEL):
+            step_keys = min(step_keys, STEP_KEYS_MAX)
+            if config.scan_page_keys_max > STEP_ITEMS_MAX:
+                config = replace(config, scan_page_keys_max=STEP_ITEMS_MAX)
+        self._command_config, self._sweep.step_keys = config, step_keys
+        self._prefetcher.set_limits(config, step_keys)
 
     def _make_session_handlers(self) -> dict[str, Callable[[Any, int], bytes]]:
         return {"session_open": self._open_session, "session_close": self._close_session}
@@ -237,6 +251,7 @@ class KvMachine:
             "delete_range": self._delete_range,
             "txn": self._txn,
             "lease_expire": self._lease_expire,
+            "lease_revoke": partial(self._run, self._operations.lease_revoke, is_step=True),
             "compact": self._compact,
             "hash_state": self._hash_state,
             "skip_revisions": self._skip_revisions,
@@ -247,7 +262,6 @@ class KvMachine:
             ("delete", operations.delete),
             ("increment", operations.increment),
             ("lease_grant", operations.lease_grant),
-            ("lease_revoke", operations.lease_revoke),
             ("lease_keep_alive", operations.lease_keep_alive),
             ("prepare", transactions.prepare),
             ("pre_commit", transactions.pre_commit),
@@ -305,6 +319,10 @@ class KvMachine:
             self.continue_entry()
         results: list[bytes] = []
         self.hash_due = False
+        # A new leader may not know the raised level yet, but the rows keep their format.
+        if rows_format(entry.level) > self._format:
+            self._format = rows_format(entry.level)
+            self._set_command_limits()
         self._leases.indexes_ttls |= entry.level >= EXPIRING_KEYS_LEVEL
         self._leases.records_expiry |= entry.level >= EXPIRY_HISTORY_LEVEL
         self._versions.timeline.records_sizes |= entry.level >= UNDO_HISTORY_LEVEL
@@ -318,8 +336,6 @@ class KvMachine:
             assert len(results) == len(submissions), "each submission must have one result"
             assert self._versions.revision >= revision, "the revision must not decrease"
         self._index, self._term, self._stamp = entry.index, entry.term, entry.stamp
-        # A new leader may not know the raised level yet, but the rows keep their format.
-        self._format = max(self._format, rows_format(entry.level))
         self._overlay.put(self._meta_key, self._meta().encode())
         self._retention.note(entry.stamp, self._versions.revision)
         return results
@@ -485,24 +501,34 @@ class KvMachine:
         result.put.revision = self._versions.commit()
         return result.SerializeToString()
 
-    def _run(self, operation: Callable[[Any, Result, Budget], None], command: object) -> bytes:
+    def _run(
+        self,
+        operation: Callable[[Any, Result, Budget], None],
+        command: object,
+        is_step: bool = False,
+    ) -> bytes:
         """Run a `command` that consists of one `operation`, such as a put. Return its encoded
-        Result.
+        Result. With `is_step`, a sweep or a later command deletes the keys beyond one step.
         """
         result = Result()
         budget = self._budget(self._transactions.level)
+        if is_step:
+            budget.limit_to_step()
         operation(command, result, budget)
-        self.effort += budget.spent(self.config)
+        self.effort += budget.spent()
         self._versions.commit()
         return result.SerializeToString()
 
     def _budget(self, level: int) -> Budget:
-        return Budget(self.config, self._sweep_keys_max if level >= SWEEP_LEVEL else 0)
+        if level < SWEEP_LEVEL:
+            return Budget(self.config)
+        return Budget(self._command_config, self._sweep_keys_max, self._sweep.step_keys)
 
     def _delete_range(self, delete: DeleteRange) -> bytes:
         is_limited = not delete.atomic and self._transactions.level >= DELETE_STEP_LEVEL
         bytes_max = DELETE_STEP_BYTES if is_limited else 0
-        return self._run(partial(self._operations.delete_range, bytes_max=bytes_max), delete)
+        operation = partial(self._operations.delete_range, bytes_max=bytes_max)
+        return self._run(operation, delete, is_step=not delete.atomic)
 
     def _txn(self, txn: Txn) -> bytes:
         result = Result()
@@ -511,13 +537,13 @@ class KvMachine:
         try:
             TxnExecution(self._versions, self._operations, budget, level).run(txn, result)
         finally:
-            self.effort += budget.spent(self.config)
+            self.effort += budget.spent()
         self._versions.commit()
         return result.SerializeToString()
 
     def _lease_expire(self, expire: LeaseExpire) -> bytes:
         self.ttl_pacing.credit(len(expire.leases))
-        return self._run(self._operations.lease_expire, expire)
+        return self._run(self._operations.lease_expire, expire, is_step=True)
 
     def _compact(self, compact: Compact) -> bytes:
         """Hide or compact old revisions. ``Cleaner`` deletes compacted rows later."""

@@ -79,11 +79,12 @@ class Prefetcher:
         self._cache = cache
         self._leases = leases
         self._config = config
+        self._step_keys = config.range_keys_max
         self._blocking_max = config.apply_commands_max // COMMANDS_PER_READ
 
-    def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
-        self._config = config
+    def set_limits(self, config: Config, step_keys: int) -> None:
+        """Switch to the limits that commands have from now on."""
+        self._config, self._step_keys = config, step_keys
 
     def start(self, requests: Sequence[Submission | Query]) -> "Prefetch | None":
         """Return a prefetch for `requests`, or None if their reads are few or fast."""
@@ -102,7 +103,8 @@ class Prefetcher:
         if keys + len(puts) <= blocking_max:
             return None
         rows = PrefetchedRows(self._group, space, self._overlay, self._cache, blocking_max)
-        return Prefetch(rows, DryRun(rows, space, self._leases, self._config).run([*puts, *others]))
+        dry_run = DryRun(rows, space, self._leases, self._config, self._step_keys)
+        return Prefetch(rows, dry_run.run([*puts, *others]))
 
     def _are_fast(self, puts: list[Submission]) -> bool:
         """Read a sample of the keys into the row cache, and return whether that was fast."""
@@ -146,13 +148,20 @@ def _arm_of(request: Submission | Query | Operation) -> str:
     return "" if arm == "range" else arm  # a range query can pause
 
 
+def _can_stop_early(command: Submission) -> bool:
+    arm = _arm_of(command)
+    is_range = arm == "delete_range" and not command.delete_range.atomic
+    return is_range or arm in ("lease_revoke", "lease_expire")
+
+
 class DryRun:
     """Makes the reads of requests. Its generators yield to continue in a later turn."""
 
     def __init__(
-        self, rows: PrefetchedRows, space: int, leases: LeaseTable, config: Config
+        self, rows: PrefetchedRows, space: int, leases: LeaseTable, config: Config, step_keys: int
     ) -> None:
         self._rows = rows
+        self._step_keys = step_keys
         self._space = space
         self._prefix = table_prefix(space, Table.CURRENT)
         self._leases = leases
@@ -170,7 +179,10 @@ class DryRun:
         yield from self._rows.fetch()
         sweep_keys = sweep_keys_max(self._config)
         for one in rest:
-            self._budget, self._compared_left = Budget(self._config, sweep_keys), sweep_keys
+            self._budget = Budget(self._config, sweep_keys, self._step_keys)
+            self._compared_left = sweep_keys
+            if isinstance(one, Submission) and _can_stop_early(one):
+                self._budget.limit_to_step()
             yield from self._follow(one)
         yield from self._rows.fetch()
 
@@ -311,12 +323,13 @@ class DryRun:
     def _end_leases(self, identities: list[int]) -> Iterator[None]:
         budget = self._budget
         for identity in identities:
+            only_key = self._leases.indexed_key(identity)
             lease = self._leases.find(identity)
-            count = 0 if lease is None else min(lease.keys, self._config.range_keys_max)
+            count = 0 if lease is None else min(lease.keys, self._step_keys)
             if count > budget.keys_left:
                 return
             budget.keys_left -= count
-            for key in islice(self._leases.iter_keys(identity), count):
+            for key in [only_key] if only_key else islice(self._leases.iter_keys(identity), count):
                 self._want(key, False)
                 if self._rows.must_pause():
                     yield None

@@ -24,6 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.auth.permissions import Permissions
+from kvorum_server.cluster_limits import STEP_ITEMS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.change_pages import fill_changes
 from kvorum_server.kv.commands.locks import NOW, locked
@@ -269,7 +270,7 @@ class Queries:
             return result
         _describe(answer.lease, query.lease, lease, log_time)
         if query.limit:
-            limit = min(query.limit, self._config.scan_page_keys_max)
+            limit = min(query.limit, self._config.scan_page_keys_max, STEP_ITEMS_MAX)
             bytes_left = self._config.scan_page_bytes_max
             for count, key in enumerate(self._leases.iter_keys(query.lease, query.key)):
                 bytes_left -= len(key)
@@ -286,7 +287,7 @@ class Queries:
         if query.owner:
             answer.owned_keys = self._leases.owned_keys(query.owner)
             return result
-        page = self._config.scan_page_keys_max
+        page = min(self._config.scan_page_keys_max, STEP_ITEMS_MAX)
         limit = min(query.limit, page) if query.limit else page
         for identity, lease in islice(self._leases.above(query.after), limit + 1):
             if len(answer.leases) == limit:

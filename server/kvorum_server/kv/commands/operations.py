@@ -169,12 +169,19 @@ class Operations:
             scanned_bytes += len(version)
         if next_key and delete.atomic:
             raise too_large()
+        is_swept = bool(delete.range_end) and len(to_delete) > budget.direct_keys_left
+        if is_swept:
+            budget.step_keys_left = min(budget.step_keys_left, budget.direct_keys_left)
+            listed = DeleteRange(key=delete.key, range_end=next_key or delete.range_end)
+            self._sweep.delete_range(listed, budget)
         deleted, bytes_before = 0, versions.superseded_bytes
         for key, version in to_delete:
             if 0 < bytes_max <= versions.superseded_bytes - bytes_before:
                 next_key = key
                 break
-            versions.delete(key)
+            if not is_swept:
+                versions.delete(key)
+                budget.direct_keys_left = max(0, budget.direct_keys_left - 1)
             deleted += 1
             if delete.previous:
                 fill_item(response.previous.add(), key, version)
@@ -235,7 +242,7 @@ class Operations:
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
             raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {revoke.lease} does not exist")
-        if whole and lease.keys > budget.keys_left:
+        if whole and lease.keys > min(budget.keys_left, budget.direct_keys_left):
             raise Rejection(
                 ErrorCode.RANGE_TOO_LARGE,
                 "the lease has too many keys to be revoked inside a txn; revoke it separately",
@@ -282,6 +289,7 @@ class Operations:
                 raise locked()
             keys = free
         budget.keys_left -= len(keys)
+        budget.direct_keys_left -= len(keys)
         # An earlier range of the txn has counted these keys. They are deleted now, so that later
         # operations do not find the lease.
         counted = sum(map(sweep.covers, keys)) if sweep.pending else 0

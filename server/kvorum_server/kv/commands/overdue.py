@@ -10,8 +10,6 @@ Requests for ranges do not expire keys, because the work would be unbounded. Gra
 exempt too: only the leader knows whether a sweep has postponed their expiry.
 """
 
-from typing import Final
-
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Query, Submission
 from kvorum_server.kv.commands.locks import LockTable
 from kvorum_server.kv.rejection import Rejection
@@ -19,9 +17,6 @@ from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.mvcc import Versions, lease_of
 from kvorum_server.kv.versions.timeline import EXPIRY
 from kvorum_server.storage.rows import is_single_key
-
-AWAITED_MAX: Final = 1000
-"""The number of leases in one expiry for queries. Further queries get the next one."""
 
 
 class OverdueKeys:
@@ -60,7 +55,7 @@ class OverdueKeys:
             identity = self._overdue_lease(key, asked_at)
             if identity and self._locks.may_write(key):
                 is_blocked = True
-                if len(self._awaited) < AWAITED_MAX:
+                if len(self._awaited) < self._leases.due_max:  # the others get the next expiry
                     self._awaited[identity] = None
         if is_blocked:
             rejection = Rejection(

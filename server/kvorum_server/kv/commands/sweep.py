@@ -90,10 +90,10 @@ class Sweep:
         "_leases",
         "_locks",
         "_overlay",
-        "_step_keys",
         "_versions",
         "has_own_budget",
         "pending",
+        "step_keys",
     )
 
     def __init__(
@@ -108,17 +108,13 @@ class Sweep:
         self._leases = leases
         self._locks = locks
         self._overlay = overlay
-        self._step_keys = config.range_keys_max
+        self.step_keys = config.range_keys_max
         self._key = table_prefix(versions.space, Table.META) + SWEEP
         self.has_own_budget = False
         """Whether the current entry has ``SWEEP_BUDGET_LEVEL``."""
         row = overlay.get(self._key)
         self.pending: list[Submission] = CommandBatch.FromString(row or b"").submissions[:]
         """The remaining work, as ``delete_range`` and ``lease_revoke`` commands."""
-
-    def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
-        self._step_keys = config.range_keys_max
 
     # --- While the command runs ---
 
@@ -153,6 +149,15 @@ class Sweep:
     def end_lease(self, identity: int, keys: int, budget: Budget) -> int:
         """Start deleting the unlocked keys of a lease with `keys` keys, and return their number."""
         self._leases.end(identity)
+        has_capacity = budget.keys_left > 0 and budget.step_bytes < DELETE_STEP_BYTES
+        key = self._leases.indexed_key(identity) if has_capacity and self.has_own_budget else None
+        if key and not self.pending and not self._locks.held:
+            # Fast path for a key with a TTL. It must behave like the code below.
+            before = self._versions.superseded_bytes
+            self._versions.delete(key)
+            budget.step_bytes += self._versions.superseded_bytes - before
+            budget.keys_left -= 1
+            return 1
         count = sum(1 for _ in self._unlocked_keys(identity)) if self._locks.held else keys
         if count:
             command = Submission()
@@ -212,7 +217,7 @@ class Sweep:
     def step(self) -> int:
         """Delete the next keys at the last revision, and return how many."""
         self._versions.reopen()
-        deleted = self._delete_next(self._step_keys, DELETE_STEP_BYTES)
+        deleted = self._delete_next(self.step_keys, DELETE_STEP_BYTES)
         self._versions.commit()
         return deleted
 

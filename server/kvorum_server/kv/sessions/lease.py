@@ -17,7 +17,7 @@ from itertools import islice
 
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Put, Submission
 from kvorum_proto.levels import DISTINCT_IDS_LEVEL, EXPIRING_KEYS_LEVEL, EXPIRY_HISTORY_LEVEL
-from kvorum_server.cluster_limits import RAISE_REMEDY
+from kvorum_server.cluster_limits import RAISE_REMEDY, STEP_KEYS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID, STAMP
@@ -102,6 +102,7 @@ class LeaseTable:
     __slots__ = (
         "_changed",
         "_heap",
+        "_indexed_keys",
         "_key_prefix",
         "_keys_max",
         "_leases",
@@ -137,7 +138,7 @@ class LeaseTable:
         self._key_prefix = table_prefix(space, Table.LEASE_KEY)
         self._leases_max = config.leases_max
         self._keys_max = config.lease_keys_max
-        self.due_max = config.range_keys_max
+        self.due_max = min(config.range_keys_max, STEP_KEYS_MAX)
         """The maximum number of leases in one expiry."""
         self.lag_ms = 0
         """On the leader: how late the most overdue lease was at the last call of ``due``."""
@@ -165,6 +166,8 @@ class LeaseTable:
         """The number of keys that prepared transactions will attach, by lease."""
         self._reserved_ttls: dict[int, int] = {}
         """The number of TTLs that prepared transactions will set, by user."""
+        self._indexed_keys: dict[int, bytes] = {}
+        """The results of ``indexed_key`` since the last entry."""
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
@@ -184,7 +187,7 @@ class LeaseTable:
     def set_limits(self, config: Config) -> None:
         """Switch to raised limits."""
         self._leases_max, self._keys_max = config.leases_max, config.lease_keys_max
-        self.due_max = config.range_keys_max
+        self.due_max = min(config.range_keys_max, STEP_KEYS_MAX)
 
     def __len__(self) -> int:
         return len(self._leases) + self._ttls.total
@@ -266,6 +269,7 @@ class LeaseTable:
             else:
                 self._overlay.put(key, lease_row(lease))
         self._changed.clear()
+        self._indexed_keys.clear()
         self._ttls.store()
 
     def begin_transaction(self) -> None:
@@ -450,6 +454,18 @@ class LeaseTable:
     def keys(self, identity: int, count_max: int, first: bytes = b"") -> list[bytes]:
         """Return up to `count_max` keys of a lease in key order, starting at `first`."""
         return list(islice(self.iter_keys(identity, first), count_max))
+
+    def indexed_key(self, identity: int) -> bytes | None:
+        """Return the key of an indexed lease, or None for any other id.
+
+        The lease and its key stay in memory until the end of the current or next entry, so that an
+        expiry and its prefetch read them only once.
+        """
+        if identity in self._leases or self._ttls.load(identity) is None:
+            return None
+        if identity not in self._indexed_keys:
+            self._indexed_keys[identity] = next(self.iter_keys(identity), b"")
+        return self._indexed_keys[identity]
 
     def iter_keys(self, identity: int, first: bytes = b"") -> Iterator[bytes]:
         """Yield the keys attached to the lease with the id `identity`, starting at the key `first`.

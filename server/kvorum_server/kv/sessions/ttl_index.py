@@ -23,6 +23,7 @@ class TtlIndex:
         "_deadline_prefix",
         "_first",
         "_first_exists",
+        "_loaded",
         "_overlay",
         "_owner_prefix",
         "_prefix",
@@ -40,6 +41,8 @@ class TtlIndex:
         self._changed: dict[int, LeaseState | None] = {}
         self._stored: dict[int, LeaseState | None] = {}
         """The state of each changed lease before the entry."""
+        self._loaded: dict[int, LeaseState] = {}
+        """The stored leases that the current or next entry will end."""
         self._first = self._deadline_prefix
         """No deadline row has a lower key. Scans start here, to skip the engine's tombstones."""
         self._first_exists = False
@@ -52,10 +55,19 @@ class TtlIndex:
         """Return the lease with this id, or None."""
         if identity in self._changed:
             return self._changed[identity]
+        if identity in self._loaded:
+            return self._loaded[identity]
         if not self.total or identity <= 0:
             return None
         row = self._overlay.get(self._prefix + LEASE_ID.pack(identity))
         return None if row is None else lease_in(row, 1, is_indexed=True)
+
+    def load(self, identity: int) -> LeaseState | None:
+        """Like ``find``, and keep the lease in memory until the next ``store``."""
+        lease = self.find(identity)
+        if lease is not None:
+            self._loaded[identity] = lease
+        return lease
 
     def replace(self, identity: int, before: LeaseState | None, lease: LeaseState | None) -> None:
         """Change a lease from its current state, `before`, to `lease`. None means absent."""
@@ -73,6 +85,7 @@ class TtlIndex:
 
     def store(self) -> None:
         """Write the rows of the changed leases."""
+        self._loaded.clear()
         if not self._changed:
             return
         overlay = self._overlay

@@ -73,7 +73,9 @@ class Budget:
 
     __slots__ = (
         "_spent",
+        "_total",
         "bytes_left",
+        "direct_keys_left",
         "items_left",
         "keys_left",
         "old_bytes",
@@ -82,11 +84,13 @@ class Budget:
         "sweep_keys_left",
     )
 
-    def __init__(self, config: Config, sweep_keys: int = 0) -> None:
+    def __init__(self, config: Config, sweep_keys: int = 0, step_keys: int = 0) -> None:
         self.keys_left = config.range_keys_max
+        self.direct_keys_left = step_keys or config.range_keys_max
+        """How many of those keys the command may delete without a sweep."""
         self.sweep_keys_left = sweep_keys
         """How many keys the command may delete atomically in several steps (see ``sweep``)."""
-        self.step_keys_left = config.range_keys_max
+        self.step_keys_left = self.direct_keys_left
         """How many of those keys the first step may delete from ranges, from feature level 7."""
         self.step_bytes = 0
         """The size of the versions that the first step has deleted."""
@@ -95,6 +99,12 @@ class Budget:
         self.items_left = config.scan_page_keys_max
         self.bytes_left = config.scan_page_bytes_max
         self._spent = False
+        self._total = self.keys_left + self.step_keys_left + self.items_left
+
+    def limit_to_step(self) -> None:
+        """Lower the limit on keys for a command whose remaining keys can wait."""
+        self._total -= self.keys_left - self.direct_keys_left
+        self.keys_left = self.direct_keys_left
 
     def take(self, size: int) -> bool:
         """Subtract one result item of `size` bytes from this budget and return True. Return False
@@ -107,12 +117,9 @@ class Budget:
         self.bytes_left -= size
         return True
 
-    def spent(self, config: Config) -> int:
-        """Return the keys processed plus the items returned so far. `config` must be the one that
-        created this budget.
-        """
-        keys = 2 * config.range_keys_max - self.keys_left - self.step_keys_left
-        return keys + config.scan_page_keys_max - self.items_left
+    def spent(self) -> int:
+        """Return the keys processed plus the items returned so far."""
+        return self._total - self.keys_left - self.step_keys_left - self.items_left
 
 
 class Page:

@@ -13,9 +13,11 @@ from kvorum_proto.command_pb2 import (
     Operation,
     Put,
     Range,
+    Result,
     Submission,
     Txn,
 )
+from kvorum_server.cluster_limits import STEP_KEYS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.commands import sweep
 from kvorum_server.kv.versions.group_view import GroupView
@@ -247,3 +249,55 @@ def test_revocation_of_level_5_values_takes_steps_if_another_command_follows():
     harness.machine.apply(harness.entry(*batcher.take()[0].submissions))
     harness.overlay.flush()
     assert len(events_of(harness, 35)) == 8
+
+
+LARGE = STEP_KEYS_MAX + 5
+PREVIOUS = DeleteRange(key=b"k", range_end=b"l", atomic=True, previous=True)
+RAISED = Config(range_keys_max=10_000, scan_page_keys_max=20_000)
+
+
+@pytest.mark.parametrize(("level", "first_step"), [(7, LARGE), (8, STEP_KEYS_MAX)])
+@pytest.mark.parametrize(
+    "command",
+    [
+        Submission(delete_range=delete()),
+        Submission(delete_range=PREVIOUS),
+        Submission(txn=Txn(success=[Operation(delete_range={"key": b"k", "range_end": b"l"})])),
+        Submission(lease_revoke={"lease": 7}),
+        Submission(lease_expire={"leases": [7]}),
+    ],
+    ids=["atomic", "previous", "txn", "revoke", "expire"],
+)
+def test_raised_limit_does_not_lengthen_a_step_from_level_8(command, level, first_step):
+    harness = filled(LARGE, lease=7, level=7, config=RAISED)
+    harness.level, harness.stamp = level, 2000
+    start(harness, command)
+    revision = harness.machine.status().revision
+    assert len(events_of(harness, revision)) == first_step
+    harness.restart()
+    harness.finish()
+    assert len(events_of(harness, revision)) == LARGE
+
+
+def test_resumed_sweep_keeps_its_step_size():
+    harness = filled(2 * STEP_KEYS_MAX + 1, level=8, config=RAISED)
+    start(harness, Submission(delete_range=delete()))
+    harness.restart()
+    harness.machine.continue_entry()
+    assert harness.machine.unfinished
+
+
+def test_ranges_and_leases_of_a_txn_share_one_step():
+    harness = filled(LARGE, lease=7, level=8, config=RAISED)
+    revoke = Submission(txn=Txn(success=[Operation(lease_revoke={"lease": 7})]))
+    assert harness.do(revoke).error.code == ErrorCode.RANGE_TOO_LARGE
+    bounds = (b"k", b"k00600"), (b"k00600", b"k01004")
+    halves = [DeleteRange(key=key, range_end=end, previous=True) for key, end in bounds]
+    operations = [*(Operation(delete_range=half) for half in halves), Operation(range=ALL)]
+    command = Submission(txn=Txn(success=operations))
+    (encoded,) = harness.machine.apply(harness.entry(command), [command])
+    *deletes, read = Result.FromString(encoded).txn.results
+    assert harness.machine.unfinished
+    assert [len(one.delete_range.previous) for one in deletes] == [600, 404]
+    harness.finish()
+    assert [item.key for item in read.range.items] == harness.keys(ALL) == [b"k01004"]
