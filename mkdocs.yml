@@ -36,6 +36,7 @@ nav:
       - guide/transactions.md
       - guide/watches.md
       - guide/coordination.md
+      - guide/queues.md
       - guide/testing.md
       - guide/moving-keys.md
       - guide/undo.md

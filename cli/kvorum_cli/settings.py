@@ -19,6 +19,7 @@ import keyword
 import math
 import os
 import re
+import sys
 import warnings
 from collections import UserDict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -39,7 +40,7 @@ from kvorum import (
     Transport,
     __version__,
 )
-from kvorum_cli.exits import OutputClosed, stop_for
+from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for
 from kvorum_cli.passwords import STANDARD_INPUT, read_password
 from kvorum_cli.views.output import write_note
 from kvorum_proto.net.endpoints import parse_endpoint
@@ -185,6 +186,16 @@ def call(
         raise stop_for(
             error, subject, endpoints_given=bool(endpoints) or chosen.endpoints_given
         ) from None
+
+
+def confirm(question: str) -> None:
+    """Raise Stop unless the user agrees to `question` in a terminal."""
+    if not sys.stdin.isatty():
+        raise Stop(
+            Exit.USAGE, "nothing was written: standard input is not a terminal; confirm with --yes"
+        )
+    if not click.confirm(question, err=True):
+        raise Stop(Exit.REFUSED, "nothing was written")
 
 
 def open_client(

@@ -78,10 +78,12 @@ from kvorum._recipes.counter import BlockingCounter, Counter
 from kvorum._recipes.election import BlockingElection, BlockingLeadership, Election, Leadership
 from kvorum._recipes.fencing import FencedResource
 from kvorum._recipes.inspection import LockInfo
+from kvorum._recipes.job import BlockingJob, Job
+from kvorum._recipes.job_repair import JobInfo, QueueCounts
 from kvorum._recipes.lock import BlockingLock, Lock
 from kvorum._recipes.optimistic import BlockingOptimistic, Optimistic
 from kvorum._recipes.party import BlockingParty, BlockingPresence, Party, Presence
-from kvorum._recipes.queue import BlockingJob, BlockingQueue, Job, Queue
+from kvorum._recipes.queue import BlockingQueue, Queue
 from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
 from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
 from kvorum._recipes.view import BlockingView, View
@@ -206,6 +208,7 @@ __all__ = [
     "InvalidRequest",
     "Item",
     "Job",
+    "JobInfo",
     "KeyDict",
     "KeyNotFound",
     "KvorumError",
@@ -242,6 +245,7 @@ __all__ = [
     "Put",
     "PutResult",
     "Queue",
+    "QueueCounts",
     "RangeTooLarge",
     "ReadWriteLock",
     "ReclaimedSpace",

@@ -36,6 +36,11 @@ def is_interrupt(error: BaseException) -> bool:
     return False
 
 
+def is_from_signal_handler(error: BaseException) -> bool:
+    """Return whether a signal handler has raised `error` itself."""
+    return _has_signal_handler([frame for frame, _ in walk_tb(error.__traceback__)])
+
+
 def _has_signal_handler(frames: list[FrameType]) -> bool:
     handlers = map(signal.getsignal, signal.valid_signals())
     codes = [getattr(handler, "__code__", None) for handler in handlers if callable(handler)]

@@ -27,6 +27,8 @@ FIRST_KEY = b"\x01"
 TO_THE_END = b"\x00"
 """The `range_end` that means the end of the key space."""
 
+DELAY_SECONDS_MAX = 3653 * 86_400
+"""Ten years. A longer delay is probably a Unix time."""
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 UINT32_MAX = (1 << 32) - 1
 DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
@@ -458,6 +460,19 @@ def as_ttl_ms(ttl: Duration) -> int:
     if not 1 <= ttl * 1000 <= INT64_MAX:
         raise InvalidRequest(f"ttl is {ttl} s; it must be a positive number of seconds")
     return round(ttl * 1000)
+
+
+def as_delay_ms(delay: Duration, name: str = "delay") -> int:
+    """Convert the delay of a job to milliseconds. A negative delay becomes 0, because it usually
+    comes from a time that has just passed.
+
+    >>> as_delay_ms(1.5), as_delay_ms(-1)
+    (1500, 0)
+    """
+    seconds = as_seconds(delay)
+    if not seconds <= DELAY_SECONDS_MAX:
+        raise InvalidRequest(f"{name} is {seconds}; it must be a duration of at most ten years")
+    return math.ceil(max(seconds, 0) * 1000)
 
 
 def as_timeout(timeout: Duration) -> float:

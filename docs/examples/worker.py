@@ -4,6 +4,7 @@ A worker that pauses for longer than the queue's `ttl` loses its job to another 
 keeps it from overwriting the newer result when it resumes.
 """
 
+import logging
 import sqlite3
 from contextlib import closing, suppress
 
@@ -31,5 +32,9 @@ def work_once(queue, database, process):
 
 if __name__ == "__main__":
     with Client() as kv, closing(open_results("results.db")) as results:
+        jobs = kv.queue("jobs", retry_delay=1, deliveries_max=10)
         while True:
-            work_once(kv.queue("jobs"), results, lambda value: value.decode().upper())
+            try:
+                work_once(jobs, results, lambda value: value.decode().upper())
+            except UnicodeDecodeError:
+                logging.exception("a job has failed, and will be retried")

@@ -299,7 +299,7 @@ class Item(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., lease: _Optional[int] = ...) -> None: ...
 
 class Put(_message.Message):
-    __slots__ = ("key", "value", "lease", "previous", "ignore_value", "ignore_lease", "ttl_ms", "sequential")
+    __slots__ = ("key", "value", "lease", "previous", "ignore_value", "ignore_lease", "ttl_ms", "sequential", "shares_suffix")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
@@ -308,6 +308,7 @@ class Put(_message.Message):
     IGNORE_LEASE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     SEQUENTIAL_FIELD_NUMBER: _ClassVar[int]
+    SHARES_SUFFIX_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     lease: int
@@ -316,7 +317,8 @@ class Put(_message.Message):
     ignore_lease: bool
     ttl_ms: int
     sequential: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., previous: bool = ..., ignore_value: bool = ..., ignore_lease: bool = ..., ttl_ms: _Optional[int] = ..., sequential: bool = ...) -> None: ...
+    shares_suffix: bool
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ..., previous: bool = ..., ignore_value: bool = ..., ignore_lease: bool = ..., ttl_ms: _Optional[int] = ..., sequential: bool = ..., shares_suffix: bool = ...) -> None: ...
 
 class Delete(_message.Message):
     __slots__ = ("key", "previous")
@@ -473,20 +475,22 @@ class TransactionId(_message.Message):
     def __init__(self, number: _Optional[bytes] = ..., primary: _Optional[int] = ..., not_after: _Optional[int] = ...) -> None: ...
 
 class TransactionPart(_message.Message):
-    __slots__ = ("reads", "scans", "writes", "everything", "first_suffix", "owner")
+    __slots__ = ("reads", "scans", "writes", "everything", "first_suffix", "owner", "shares_appends")
     READS_FIELD_NUMBER: _ClassVar[int]
     SCANS_FIELD_NUMBER: _ClassVar[int]
     WRITES_FIELD_NUMBER: _ClassVar[int]
     EVERYTHING_FIELD_NUMBER: _ClassVar[int]
     FIRST_SUFFIX_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
+    SHARES_APPENDS_FIELD_NUMBER: _ClassVar[int]
     reads: _containers.RepeatedCompositeFieldContainer[KeyRead]
     scans: _containers.RepeatedCompositeFieldContainer[RangeRead]
     writes: _containers.RepeatedCompositeFieldContainer[Operation]
     everything: bool
     first_suffix: int
     owner: int
-    def __init__(self, reads: _Optional[_Iterable[_Union[KeyRead, _Mapping]]] = ..., scans: _Optional[_Iterable[_Union[RangeRead, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., everything: bool = ..., first_suffix: _Optional[int] = ..., owner: _Optional[int] = ...) -> None: ...
+    shares_appends: bool
+    def __init__(self, reads: _Optional[_Iterable[_Union[KeyRead, _Mapping]]] = ..., scans: _Optional[_Iterable[_Union[RangeRead, _Mapping]]] = ..., writes: _Optional[_Iterable[_Union[Operation, _Mapping]]] = ..., everything: bool = ..., first_suffix: _Optional[int] = ..., owner: _Optional[int] = ..., shares_appends: bool = ...) -> None: ...
 
 class KeyRead(_message.Message):
     __slots__ = ("key", "mod_revision")
@@ -1088,7 +1092,7 @@ class Get(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ..., rejects_hidden: bool = ...) -> None: ...
 
 class Range(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden", "readable_bounds", "allows_short_page")
+    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout", "includes_compacted", "rejects_hidden", "readable_bounds", "allows_short_page", "ignores_locks")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -1102,6 +1106,7 @@ class Range(_message.Message):
     REJECTS_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     READABLE_BOUNDS_FIELD_NUMBER: _ClassVar[int]
     ALLOWS_SHORT_PAGE_FIELD_NUMBER: _ClassVar[int]
+    IGNORES_LOCKS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -1115,7 +1120,8 @@ class Range(_message.Message):
     rejects_hidden: bool
     readable_bounds: _containers.RepeatedScalarFieldContainer[bytes]
     allows_short_page: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ..., readable_bounds: _Optional[_Iterable[bytes]] = ..., allows_short_page: bool = ...) -> None: ...
+    ignores_locks: bool
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ..., includes_compacted: bool = ..., rejects_hidden: bool = ..., readable_bounds: _Optional[_Iterable[bytes]] = ..., allows_short_page: bool = ..., ignores_locks: bool = ...) -> None: ...
 
 class HistoryQuery(_message.Message):
     __slots__ = ("key", "range_end", "limit", "cursor", "after_revision", "keys_only", "transactions_only", "until_revision", "started_until_us")

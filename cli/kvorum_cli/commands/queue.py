@@ -10,23 +10,51 @@ from __future__ import annotations
 
 import sys
 import tempfile
+from dataclasses import asdict
+from datetime import datetime
+from typing import get_args
 
 import click
+from rich.text import Text
 
-from kvorum import AsyncClient, DeadlineExceeded, Job
+from kvorum import AsyncClient, DeadlineExceeded, Job, JobInfo
+from kvorum._recipes.job_repair import JobState
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
-from kvorum_cli.guarded.held_command import run_while_held
-from kvorum_cli.settings import Command, CommandGroup, call, settings, show_help_without_subcommand
-from kvorum_cli.views.output import json_field, name_of, write_json, write_line, write_value
+from kvorum_cli.guarded.held_command import released_after_failure, run_while_held
+from kvorum_cli.settings import (
+    Command,
+    CommandGroup,
+    Seconds,
+    call,
+    confirm,
+    settings,
+    show_help_without_subcommand,
+)
+from kvorum_cli.views.output import (
+    as_typed,
+    escape,
+    json_field,
+    name_of,
+    write_json,
+    write_line,
+    write_value,
+)
+from kvorum_cli.views.table import console, print_renderables, table_of
+
+SHOWN_VALUE_BYTES = 60
+JOB_ID = click.IntRange(min=1, max=2**63 - 1)
+state_option = click.option(
+    "--state", type=click.Choice(get_args(JobState)), help="Only the jobs in this state."
+)
 
 
 @click.group(cls=CommandGroup)
 @click.pass_context
 def queue(context: click.Context) -> None:
-    """Add jobs to queues and process them."""
+    """Add, process, list and repair the jobs of queues."""
     show_help_without_subcommand(context)
 
 
@@ -35,12 +63,14 @@ def queue(context: click.Context) -> None:
     examples="""
     kvorum queue push mail 'to: ada'
     kvorum queue push pictures --file ./picture.png
+    kvorum queue push mail 'reminder to: ada' --delay 1h
     """,
 )
 @click.argument("name")
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the job from a file, '-' for standard input.")
-def push(name: str, value: str | None, file: str | None) -> None:
+@click.option("--delay", type=Seconds(zero=True), help="Deliver the job only after this time.")
+def push(name: str, value: str | None, file: str | None, delay: float | None) -> None:
     """Append a job to a queue and print its ID.
 
     If VALUE is '-', it is read from standard input.
@@ -51,7 +81,7 @@ def push(name: str, value: str | None, file: str | None) -> None:
             "the job is missing: give its content as VALUE, with --file, or as '-' for standard "
             "input"
         )
-    job = call(lambda client: client.queue(name_of(name)).put(content), name)
+    job = call(lambda client: client.queue(name_of(name)).put(content, delay=delay or 0), name)
     if settings().json:
         write_json({"job": job})
     else:
@@ -62,16 +92,33 @@ def push(name: str, value: str | None, file: str | None) -> None:
     cls=Command,
     waits_for="a job",
     examples="""
-    kvorum queue pop mail -- ./send.sh
+    kvorum queue pop mail --retry-delay 1s --deliveries-max 10 -- ./send.sh
     kvorum queue pop mail --timeout 1
-    while kvorum queue pop mail -- ./send.sh; do :; done
     """,
 )
 @click.argument("name")
 @command_argument
 @ttl_option
 @wait_children_option
-def pop(name: str, command: tuple[str, ...], ttl: float, wait_children: bool) -> int:
+@click.option(
+    "--retry-delay",
+    type=Seconds(zero=True),
+    help="Delay the job if COMMAND fails. The delay doubles with each delivery.",
+)
+@click.option(
+    "--deliveries-max",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Keep the job as failed after N deliveries.",
+)
+def pop(
+    name: str,
+    command: tuple[str, ...],
+    ttl: float,
+    wait_children: bool,
+    retry_delay: float | None,
+    deliveries_max: int | None,
+) -> int:
     """Process the next job of a queue with COMMAND.
 
     COMMAND reads the job from standard input. If it fails, the job returns to its original
@@ -83,10 +130,13 @@ def pop(name: str, command: tuple[str, ...], ttl: float, wait_children: bool) ->
     """
 
     async def run(client: AsyncClient) -> int:
-        job = client.queue(name_of(name), ttl=ttl).take(timeout=settings().timeout)
+        source = client.queue(
+            name_of(name), ttl=ttl, retry_delay=retry_delay or 0, deliveries_max=deliveries_max
+        )
+        job = source.take(timeout=settings().timeout)
         try:
             if command:
-                return await _work(client, job, name, command, ttl, wait_children)
+                return await _work(client, job, name, command, ttl, wait_children, deliveries_max)
             async with job:
                 _print(job)
         except DeadlineExceeded as error:
@@ -103,9 +153,17 @@ async def _work(
     command: tuple[str, ...],
     ttl: float,
     wait_children: bool,
+    deliveries_max: int | None,
 ) -> int:
     """Run `command` for `job`, an item taken from a queue, with its value on standard input."""
     where = ClusterEndpoints(settings())
+    subject = f"the job of {name!r}"
+
+    def describe_failure(taken: Job, code: int) -> str:
+        if deliveries_max is None or taken.deliveries < deliveries_max:
+            return released_after_failure(subject, code)
+        return f"the command failed with exit code {code} in the last delivery of {subject}"
+
     with tempfile.TemporaryFile() as stdin:
 
         def variables(taken: Job) -> dict[str, str]:
@@ -120,12 +178,12 @@ async def _work(
         return await run_while_held(
             where.after(client, job),
             command,
-            name=f"the job of {name!r}",
+            name=subject,
             ttl=ttl,
             wait_children=wait_children,
             variables=variables,
             stdin=stdin,
-            must_succeed=True,
+            describe_failure=describe_failure,
         )
 
 
@@ -147,3 +205,125 @@ def size(name: str) -> None:
         write_json({"size": count})
     else:
         write_line(str(count))
+
+
+@queue.command(
+    "list",
+    cls=Command,
+    examples="""
+    kvorum queue list mail
+    kvorum queue list mail --state failed
+    """,
+)
+@click.argument("name")
+@state_option
+@click.option(
+    "--limit",
+    type=click.IntRange(min=0),
+    default=100,
+    show_default=True,
+    metavar="N",
+    help="The maximum number of jobs; 0 lists all.",
+)
+def list_jobs(name: str, state: JobState | None, limit: int) -> None:
+    """List the jobs of a queue, oldest first, and count them by state."""
+
+    async def read(client: AsyncClient) -> tuple[list[JobInfo], dict[str, int]]:
+        source = client.queue(name_of(name))
+        jobs = [job async for job in source.jobs(state, limit=limit)]
+        return jobs, asdict(await source.counts())
+
+    jobs, counts = call(read, name)
+    if settings().json:
+        write_json({"jobs": [_json(job) for job in jobs], "counts": counts})
+        return
+    table = table_of(">JOB", "STATE", ">DELIVERIES", "VALUE", "LAST ERROR")
+    for column in table.columns[3:]:
+        column.no_wrap = False
+        column.overflow = "fold"
+    for job in jobs:
+        table.add_row(*map(Text, _cells(job)))
+    print_renderables(console(settings().color), table)
+    summary = ", ".join(f"{counts[state]} {state}" for state in get_args(JobState))
+    rest = f"; showing the first {limit}, see --limit" if jobs and len(jobs) == limit else ""
+    write_line(summary + rest)
+
+
+def _json(job: JobInfo) -> dict[str, object]:
+    fields = asdict(job)
+    del fields["id"], fields["value"]
+    return {"job": job.id, **fields, **json_field("value", job.value)}
+
+
+def _cells(job: JobInfo) -> tuple[str, ...]:
+    state: str = job.state
+    if job.due is not None:
+        state += f" until {datetime.fromtimestamp(job.due).astimezone():%Y-%m-%d %H:%M:%S}"
+    value = escape(job.value[:SHOWN_VALUE_BYTES])
+    if len(job.value) > SHOWN_VALUE_BYTES:
+        value += "..."
+    error = "-" if job.error is None else escape(job.error.encode())
+    return str(job.id), state, str(job.deliveries), value, error
+
+
+@queue.command(cls=Command, examples="kvorum queue remove mail 4711")
+@click.argument("name")
+@click.argument("job", type=JOB_ID)
+def remove(name: str, job: int) -> None:
+    """Delete the job with the ID JOB.
+
+    The worker of a running job cannot finish it. Exits with 1 if the queue has no such job.
+    """
+    if not call(lambda client: client.queue(name_of(name)).remove(job), name):
+        raise Stop(Exit.NOT_FOUND, f"{as_typed(name)} has no job {job}; see 'kvorum queue list'")
+    _report("removed", 1)
+
+
+@queue.command(
+    cls=Command,
+    examples="""
+    kvorum queue retry mail
+    kvorum queue retry mail 4711
+    """,
+)
+@click.argument("name")
+@click.argument("job", type=JOB_ID, required=False)
+def retry(name: str, job: int | None) -> None:
+    """Return the failed jobs to a queue.
+
+    With JOB, return only that job, which may also be delayed. Exits with 1 if it is neither.
+    """
+    count = call(lambda client: client.queue(name_of(name)).retry(job), name)
+    if job is not None and not count:
+        raise Stop(
+            Exit.NOT_FOUND,
+            f"{as_typed(name)} has no failed or delayed job {job}; see 'kvorum queue list'",
+        )
+    _report("retried", count)
+
+
+@queue.command(
+    cls=Command,
+    examples="""
+    kvorum queue clear mail --state failed
+    kvorum queue clear mail --yes
+    """,
+)
+@click.argument("name")
+@state_option
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def clear(name: str, state: JobState | None, yes: bool) -> None:
+    """Delete the jobs of a queue, including running ones.
+
+    Asks for confirmation, because 'kvorum revert' cannot bring jobs back.
+    """
+    if not yes:
+        confirm(f"Delete all {state + ' ' if state else ''}jobs of {as_typed(name)}?")
+    _report("removed", call(lambda client: client.queue(name_of(name)).clear(state), name))
+
+
+def _report(action: str, count: int) -> None:
+    if settings().json:
+        write_json({action: count})
+    else:
+        write_line(f"{action} {count} {'job' if count == 1 else 'jobs'}")

@@ -22,7 +22,7 @@ from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
-from kvorum_cli.settings import Command, call, settings
+from kvorum_cli.settings import Command, call, confirm, settings
 from kvorum_cli.views.output import (
     escape,
     json_field,
@@ -160,7 +160,7 @@ def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool,
     for warning in plan.warnings:
         write_note(f"warning: {warning}")
     if must_ask:
-        _confirm()
+        confirm("Revert these keys?")
     conflict = _apply(plan, skip_conflicts) if plan.writes and not dry_run else None
     is_partial = isinstance(conflict, PartlyReverted)
     written = 0 if dry_run or (conflict and not is_partial) else plan.writes - len(plan.conflicts)
@@ -233,15 +233,6 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
     steps = "in one transaction" if plan.atomic else "not atomically (too large for a transaction)"
     counts = f"restore {plan.restored}, change {plan.changed}, delete {plan.deleted}"
     write(f"back to {plan.target}: {counts}, {steps}")
-
-
-def _confirm() -> None:
-    if not sys.stdin.isatty():
-        raise Stop(
-            Exit.USAGE, "nothing was written: standard input is not a terminal; confirm with --yes"
-        )
-    if not click.confirm("Revert these keys?", err=True):
-        raise Stop(Exit.REFUSED, "nothing was written")
 
 
 def _apply(plan: Revert, skip_conflicts: bool) -> RevertConflict | None:

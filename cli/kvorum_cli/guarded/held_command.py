@@ -116,7 +116,7 @@ async def run_while_held(
     ttl: float,
     variables: Callable[[H], Mapping[str, str]],
     stdin: BinaryIO | None = None,
-    must_succeed: bool = False,
+    describe_failure: Callable[[H, int], str] | None = None,
     wait_children: bool = False,
 ) -> int:
     """Run `command` while holding a lock, an election's leadership or a queue job. Return the
@@ -127,12 +127,13 @@ async def run_while_held(
     additional environment variables. `stdin` replaces the inherited standard input.
 
     Raise Stop if the program does not exist, if the resource was lost, or if the command failed and
-    `must_succeed` is set.
+    `describe_failure` is given. That returns the message for the command's exit code.
     """
     require_unix(f"running a command while holding {name}")
     waiting = asyncio.current_task()
     assert waiting is not None, "a coroutine runs in a task"
     received: list[int] = []
+    stopped: Stop | None = None
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if ignored, child exits cannot be observed
 
     def give_up(number: int) -> None:
@@ -146,17 +147,23 @@ async def run_while_held(
                 code = await running.run(
                     held, variables(held), math.inf if wait_children else CHILDREN_SECONDS
                 )
-                if code and must_succeed:
-                    raise Stop(
-                        code,
-                        f"the command failed with exit code {code}, so {name} was released "
-                        "back to the queue",
-                    )
-                return code
+                if not code or describe_failure is None:
+                    return code
+                if not running.is_stopping:
+                    raise Stop(code, describe_failure(held, code))
+                # A job whose worker was stopped has not failed, which its block must learn.
+                stopped = Stop(code, released_after_failure(name, code))
+                raise asyncio.CancelledError
         except asyncio.CancelledError:
+            if stopped is not None:
+                raise stopped from None
             if not received:
                 raise
             return DIED_BY_SIGNAL + received[0]
+
+
+def released_after_failure(name: str, code: int) -> str:
+    return f"the command failed with exit code {code}, so {name} was released back to the queue"
 
 
 class HeldCommand:
@@ -173,7 +180,7 @@ class HeldCommand:
         self._schedule = Schedule.of(ttl)
         self._terminal = Terminal()
         self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._is_stopping = False
+        self.is_stopping = False
         self._has_children = False
         path = find_program(command[0])
         self._marker = watchdog.new_marker()
@@ -241,7 +248,7 @@ class HeldCommand:
     def _forward(self, number: int) -> None:
         # A running command may use SIGHUP to reload its configuration.
         if number in STOP_SIGNALS or (number == signal.SIGHUP and self._ended.done()):
-            self._is_stopping = True
+            self.is_stopping = True
         # After the command's exit, nothing would resume its suspended children.
         if number != signal.SIGTSTP or not self._ended.done():
             watchdog.send(self._group, number)
@@ -250,12 +257,12 @@ class HeldCommand:
         """Wait for the processes that outlive the command, and report those that remain."""
         deadline = watchdog.now() + seconds
         # The terminal sends Ctrl-C to the command, not to this process.
-        self._is_stopping |= self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS
+        self.is_stopping |= self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS
         # One scan can miss a process whose parent forks and exits during the scan.
         while children := await self._children() or await self._children():
             self._has_children = True
             is_late = watchdog.now() >= deadline
-            if is_late or self._is_stopping or loss.done():
+            if is_late or self.is_stopping or loss.done():
                 names = ", ".join(children[:CHILDREN_SHOWN_MAX])
                 if len(children) > CHILDREN_SHOWN_MAX:
                     names += f" and {len(children) - CHILDREN_SHOWN_MAX} more"

@@ -1,8 +1,9 @@
-"""The interface between transactions and queues, which do not import each other."""
+"""The interface through which a transaction finishes a job, without importing queues."""
 
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
+from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
 from kvorum._kv.fence import Fence
 
@@ -16,13 +17,8 @@ class Completion:
     transactions: int = 0
     """The number that have committed or may commit. If any, the job's block does not finish it."""
     is_committed: bool = False
-
-
-@runtime_checkable
-class AnyQueue(Protocol):
-    """A `Queue`."""
-
-    def _appends(self, caller: Caller, value: bytes) -> list[tuple[bytes, bytes]]: ...
+    failure: KvorumError | None = None
+    """Why the latest one failed, if a retry may succeed. The job's block then returns the job."""
 
 
 @runtime_checkable

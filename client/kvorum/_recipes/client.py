@@ -1,6 +1,7 @@
 """The internal client and the shared state of recipes (locks, elections, queues and so on)."""
 
 import asyncio
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from kvorum._io.caller import Caller
@@ -10,6 +11,9 @@ from kvorum._operations import RecipeKey
 from kvorum._recipes.hold import Holds
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._types import Bytes, Item
+
+if TYPE_CHECKING:
+    from kvorum._recipes.job_schedule import Schedule
 
 
 class Turn:
@@ -52,6 +56,8 @@ class RecipeClient(KeyValue):
         """
         self.failed_tries: dict[bytes, float] = {}
         """When a non-blocking acquisition last failed, by the lock's key prefix."""
+        self.schedules: dict[bytes, Schedule] = {}
+        """The delayed jobs of the queues in use, by key prefix."""
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
         """Return the key prefix of the lock, queue or similar object `name` in the client's

@@ -476,29 +476,44 @@ class RecipeMethods(KeyValue):
         value = value or self._caller.environment.process()
         return await run_while_leading(election, value, function, stop or asyncio.Event())
 
-    def queue(self, name: Bytes, *, ttl: Duration = 10.0, cancel_on_loss: bool = False) -> Queue:
+    def queue(
+        self,
+        name: Bytes,
+        *,
+        ttl: Duration = 10.0,
+        cancel_on_loss: bool = False,
+        retry_delay: Duration = 0,
+        deliveries_max: int | None = None,
+    ) -> Queue:
         """Create a job queue with at-least-once delivery.
+
+        The options apply to the jobs that this object takes, and are not stored. Without
+        `retry_delay` and `deliveries_max`, a failing job is delivered again immediately and
+        indefinitely.
 
         Args:
             name: The name of the queue.
             ttl: The number of seconds after which a crashed consumer's job is delivered again.
             cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
                 the blocking `Client`.
+            retry_delay: The seconds for which a job is delayed after its block has raised. The
+                delay doubles with each delivery, up to ten minutes. Other jobs proceed meanwhile.
+            deliveries_max: The number of deliveries after which a job is kept as failed.
 
         Returns:
             The `Queue`.
 
         Raises:
-            InvalidRequest: `name` or `ttl` is invalid.
+            InvalidRequest: `name` or an option is invalid.
 
         Example::
 
-            thumbnails = kv.queue("thumbnails")
+            thumbnails = kv.queue("thumbnails", retry_delay=1, deliveries_max=10)
             await thumbnails.put("cat.png")
             async with thumbnails.take() as job:
                 assert job.value == b"cat.png"
         """
-        return Queue(self._recipes, name, ttl, cancel_on_loss)
+        return Queue(self._recipes, name, ttl, cancel_on_loss, retry_delay, deliveries_max)
 
     def party(self, name: Bytes, *, ttl: Duration = 10.0) -> Party:
         """Create a party: a group of live clients that all clients can list.

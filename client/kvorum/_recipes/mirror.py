@@ -31,18 +31,28 @@ class Mirror(dict[bytes, bytes]):
 
 
 async def read_state(
-    client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, timeout: Duration | None = None
+    client: RecipeClient,
+    prefix: RecipeKey,
+    *,
+    limit: int = 0,
+    timeout: Duration | None = None,
+    ignores_locks: bool = False,
 ) -> Mirror:
     """Read the keys under `prefix` and their values, all at one revision. `limit` is the maximum
-    number of keys; 0 means no limit.
+    number of keys; 0 means no limit. With `ignores_locks`, do not wait for transactions that are
+    committing.
     """
     while True:
         with suppress(Compacted):  # compacted between two pages; restart
-            return await _read(client, prefix, limit, timeout)
+            return await _read(client, prefix, limit, timeout, ignores_locks)
 
 
 async def _read(
-    client: RecipeClient, prefix: RecipeKey, limit: int, timeout: Duration | None
+    client: RecipeClient,
+    prefix: RecipeKey,
+    limit: int,
+    timeout: Duration | None,
+    ignores_locks: bool,
 ) -> Mirror:
     caller = client.caller
     mirror = Mirror()
@@ -56,13 +66,14 @@ async def _read(
     query = Query()
     query.range.key, query.range.range_end = prefix, prefix_end(prefix)
     query.range.limit = limit
+    query.range.ignores_locks = ignores_locks
     async for item in _scan.items(read_page, (table.group_of(prefix),), query, limit):
         mirror[item.key] = item.value
     return mirror
 
 
 async def mirrored(
-    client: RecipeClient, prefix: RecipeKey, *, limit: int = 0
+    client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, ignores_locks: bool = False
 ) -> AsyncGenerator[Mirror, None]:
     """Yield a dict of the keys and values under `prefix`, initially and after each change.
 
@@ -70,7 +81,7 @@ async def mirrored(
     iterating early. If `limit` is not 0, at most `limit` keys are read, so a dict of that size may
     be incomplete.
     """
-    mirror = await read_state(client, prefix, limit=limit)
+    mirror = await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
     while True:
         yield mirror
         with suppress(Compacted):
@@ -83,7 +94,7 @@ async def mirrored(
                         mirror[event.key] = event.value
                     mirror.revision = event.revision
                     yield mirror
-        mirror = await _reread(client, prefix, limit)
+        mirror = await _reread(client, prefix, limit, ignores_locks)
 
 
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
@@ -97,11 +108,13 @@ def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Wa
     return watch
 
 
-async def _reread(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mirror:
+async def _reread(
+    client: RecipeClient, prefix: RecipeKey, limit: int, ignores_locks: bool
+) -> Mirror:
     """Read the keys under `prefix` again, and retry during outages such as leader elections."""
     while True:
         with suppress(Unavailable, DeadlineExceeded):
-            return await read_state(client, prefix, limit=limit)
+            return await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
         await asyncio.sleep(PAUSE_SECONDS)
 
 
@@ -121,3 +134,11 @@ async def until_deleted(
                 if not count:
                     return True
     return False
+
+
+async def until_put(client: RecipeClient, start: bytes, end: bytes, revision: int) -> None:
+    """Wait for a put in `[start, end)` after `revision`, or until that history is compacted."""
+    with suppress(Compacted):
+        async with _watch(client, start, end, from_revision=revision + 1, only="put") as watch:
+            async for _ in watch:
+                return

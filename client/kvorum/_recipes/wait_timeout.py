@@ -42,8 +42,12 @@ async def wait_timeout(
 
             yield begin
     except TimeoutError:
-        if not limit.expired():
+        if seconds is None or not limit.expired():
             raise
-        raise error(
-            f"the wait timed out: {message} for {seconds:g} s; try again, or use a longer timeout"
-        ) from None
+        raise timed_out(error, message, seconds) from None
+
+
+def timed_out(error: type[KvorumError], message: str, seconds: float) -> KvorumError:
+    return error(
+        f"the wait timed out: {message} for {seconds:g} s; try again, or use a longer timeout"
+    )

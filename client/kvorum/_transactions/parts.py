@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 from kvorum._core.routing import RoutingTable
 from kvorum._errors import NotAnInteger, OutOfBounds
+from kvorum._kv.new_jobs import NewJob
 from kvorum._operations import (
     DECIMAL,
     INT64_MAX,
@@ -31,6 +32,7 @@ from kvorum._operations import (
     write_operation,
 )
 from kvorum._types import Duration, Item
+from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.bounds import out_of_bounds
 
@@ -174,13 +176,12 @@ class Scanned:
 class Parts:
     """Records what one transaction has read, and buffers its writes until it commits."""
 
-    __slots__ = ("_reads", "_revisions", "_scans", "appends", "expiring", "writes")
+    __slots__ = ("_reads", "_revisions", "_scans", "expiring", "jobs", "writes")
 
     def __init__(self) -> None:
         self.writes: dict[bytes, Write] = {}
         """The buffered writes by key."""
-        self.appends: list[tuple[bytes, bytes]] = []
-        """The prefix and value of each sequential put."""
+        self.jobs: list[NewJob] = []
         self.expiring: set[bytes] = set()
         """The keys that were read with a lease or TTL, and have not been deleted since."""
         self._revisions: dict[int, int] = {}
@@ -195,7 +196,7 @@ class Parts:
     @property
     def has_writes(self) -> bool:
         """Whether the commit changes anything."""
-        return bool(self.writes or self.appends)
+        return bool(self.writes or self.jobs)
 
     @property
     def has_observed(self) -> bool:
@@ -297,7 +298,9 @@ class Parts:
 
     # --- Committing ---
 
-    def by_group(self, table: RoutingTable) -> dict[int, TransactionPart]:
+    def by_group(
+        self, table: RoutingTable, appends: Iterable[wire.Put] = ()
+    ) -> dict[int, TransactionPart]:
         """Return the transaction's reads and writes for each Raft group, ordered by group."""
         parts: dict[int, TransactionPart] = {}
 
@@ -324,9 +327,10 @@ class Parts:
                 operation.put.ignore_lease = True
             elif ttl := _first_ttl(write):
                 operation.increment.ttl_ms = as_ttl_ms(ttl)
-        for prefix, value in self.appends:
-            put = part_of(table.group_of(prefix)).writes.add().put
-            put.key, put.value, put.sequential = prefix, value, True
+        for put in appends:
+            part = part_of(table.group_of(put.key))
+            part.writes.add(put=put)
+            part.shares_appends |= put.shares_suffix  # both need the same feature level
         return dict(sorted(parts.items()))
 
 

@@ -56,19 +56,22 @@ from kvorum._io.tracing import traced
 from kvorum._io.transaction_ids import new_identity
 from kvorum._io.user_warning import prepare_warning, warn_application, warn_if_string
 from kvorum._kv.fence import Fence, check_cluster, find_loss
-from kvorum._kv.jobs import AnyJob, AnyQueue, Completion
+from kvorum._kv.jobs import AnyJob, Completion
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import grant_in
+from kvorum._kv.new_jobs import AnyQueue, NewJob
 from kvorum._operations import (
     REQUEST_BYTES_MAX,
     Delete,
     Put,
     as_bytes,
+    as_delay_ms,
     as_int64,
     as_key,
     as_ttl_ms,
     range_of,
 )
+from kvorum._transactions.appends import appends_of, until_appended
 from kvorum._transactions.coordinator import (
     Coordinator,
     primary_of,
@@ -102,6 +105,7 @@ NOTE_SECONDS_MAX = 1.0
 
 RETRIED = (Conflict, Locked, TransactionAborted)
 _UNRELATED_TO_READS = (*RETRIED, ClientClosed, LeaseLost, TimeoutError, Unavailable, UnknownOutcome)
+_TRANSIENT = (*RETRIED, ClientClosed, DeadlineExceeded, Unavailable)
 _USE_RUN_TRANSACTION = "run_transaction() retries automatically"
 
 Protocol: TypeAlias = Literal["2pc", "3pc"]
@@ -439,12 +443,15 @@ class Transaction:
             as_ttl_ms(ttl)
         self._write(name, ExpiringIncrement(name, as_int64(by, "by"), minimum, maximum, ttl))
 
-    def enqueue(self, queue: AnyQueue | Blocking[AnyQueue], value: Bytes) -> None:
+    def enqueue(
+        self, queue: AnyQueue | Blocking[AnyQueue], value: Bytes, *, delay: Duration = 0
+    ) -> None:
         """Append a job to a queue when the transaction commits. Needs feature level 7.
 
         Args:
             queue: A `Queue` of the same client. Its new jobs keep the order of the calls.
             value: The job's payload.
+            delay: Deliver the job no earlier than this many seconds after the commit starts.
 
         Example::
 
@@ -457,14 +464,16 @@ class Transaction:
         original: object = asynchronous(queue)
         if not isinstance(original, AnyQueue):
             raise TypeError(f"queue must come from kv.queue(name), not be {type(queue).__name__}")
-        self._parts.appends += original._appends(self._caller, as_bytes(value, "value"))
+        original._check_client(self._caller)
+        self._parts.jobs.append(NewJob(original, as_bytes(value, "value"), as_delay_ms(delay)))
         self._expect_commit(original)
 
     def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:
         """Delete a job when the transaction commits, so that the writes happen once per job.
 
         This implies `holding=job`. After the commit, leaving the job's block has no effect. After
-        `UnknownOutcome`, the job is delivered again only if the transaction did not commit.
+        `UnknownOutcome`, the job is delivered again only if the transaction did not commit. After
+        an error that a retry could avoid, the job returns even if its block catches the error.
 
         Args:
             job: A `Job` of the same client. Its block must enclose the commit.
@@ -526,22 +535,32 @@ class Transaction:
         with self._writing:
             self._is_over = True
         if error is not None:
-            self._return_jobs()
-            await self._check_cause(error)
+            try:
+                await self._check_cause(error)
+            except BaseException as failure:
+                self._return_jobs(failure)
+                raise
+            self._return_jobs(error)
             return
         try:
             await self._conclude()
+        except UnknownOutcome as failure:
+            for completion in self._completions:
+                completion.failure = failure
+            raise
         except KvorumError as failure:
-            if not isinstance(failure, UnknownOutcome):
-                self._return_jobs()
+            self._return_jobs(failure)
             raise
         for completion in self._completions:
             completion.is_committed = True
 
-    def _return_jobs(self) -> None:
+    def _return_jobs(self, error: BaseException) -> None:
         """Leave the jobs to their own blocks, because this transaction will never commit."""
         while self._completions:
-            self._completions.pop().transactions -= 1
+            completion = self._completions.pop()
+            completion.transactions -= 1
+            # An application that catches `OutOfBounds` or its own error has handled the job.
+            completion.failure = error if isinstance(error, _TRANSIENT) else None
 
     async def _conclude(self) -> None:
         if self._parts.is_empty and not self._fences:
@@ -571,7 +590,7 @@ class Transaction:
         if is_unrelated or not self._parts.has_observed:
             return
         self._parts.writes.clear()
-        self._parts.appends.clear()
+        self._parts.jobs.clear()
         try:
             if self._retries is not None:
                 await self._end(self._retries)
@@ -602,7 +621,8 @@ class Transaction:
         loop, budget = asyncio.get_running_loop(), retries.budget
         table = await self._caller.table("transaction", self._timeout)
         check_cluster(self._caller, self._fences)
-        parts = self._parts.by_group(table)
+        appends = await appends_of(self._caller, self._parts.jobs, self._timeout)
+        parts = self._parts.by_group(table, appends)
         for fence in self._fences:
             part = parts.setdefault(table.group_of(fence._key), TransactionPart())
             part.scans.append(fence._read())
@@ -685,6 +705,7 @@ class Transaction:
                 coordinator.answered(await send_round(self._caller, messages, seconds))
         finally:
             send_last_message(self._caller, primary, coordinator.last_message())
+        await until_appended(self._caller, self._identity, parts, deadline)
 
 
 def _too_old(error: Compacted) -> Conflict:

@@ -13,8 +13,9 @@ from kvorum._blocking import (
     iterating,
     plain,
 )
-from kvorum._kv.jobs import AnyJob, AnyQueue
+from kvorum._kv.jobs import AnyJob
 from kvorum._kv.key_dict import KeyDict
+from kvorum._kv.new_jobs import AnyQueue
 from kvorum._transactions.transactions import Transaction
 from kvorum._typed.values import Codec, TypedItem, typed_item, typed_items
 from kvorum._types import Bytes, Duration
@@ -132,7 +133,9 @@ class TypedTransaction(Generic[T]):
         """
         self._transaction.delete(key)
 
-    def enqueue(self, queue: AnyQueue | Blocking[AnyQueue], value: T) -> None:
+    def enqueue(
+        self, queue: AnyQueue | Blocking[AnyQueue], value: T, *, delay: Duration = 0
+    ) -> None:
         """Encode `value` now, and append it to `queue` when the transaction commits.
 
         Example::
@@ -140,7 +143,7 @@ class TypedTransaction(Generic[T]):
             async with kv.typed(JSON).transaction() as t:
                 t.enqueue(kv.queue("greetings"), {"to": "ada"})
         """
-        self._transaction.enqueue(queue, self._codec.encode(value))
+        self._transaction.enqueue(queue, self._codec.encode(value), delay=delay)
 
     def finish(self, job: AnyJob | Blocking[AnyJob]) -> None:
         """Delete `job` when the transaction commits.

@@ -8,9 +8,9 @@ import asyncio
 
 from kvorum import AsyncClient, Item
 from kvorum._operations import RecipeKey
-from kvorum._recipes.contender import participant
 from kvorum._recipes.inspection import contenders_of
-from kvorum._recipes.queue import Keys
+from kvorum._recipes.job_keys import Keys
+from kvorum._recipes.job_repair import JobInfo, JobState, Repair
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum_server.auth.subjects import subject_of
 from kvorum_server.gateway.key_browser import READ_SECONDS, encode, preview
@@ -56,7 +56,9 @@ async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes
     page = found[:NAMES_MAX]
     recipes = await asyncio.gather(*(_describe(client, kind, prefix) for kind, prefix in page))
     return {
-        "recipes": [one for one in recipes if one["count"] or one.get("consumers")],
+        "recipes": [
+            one for one in recipes if one["count"] or one.get("consumers") or one.get("failed")
+        ],
         "next_base64": encode(page[-1][1]) if len(found) > NAMES_MAX else None,
     }
 
@@ -88,29 +90,35 @@ async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list
 
 
 async def _queue(client: AsyncClient, keys: Keys) -> Json:
-    """Return a queue's oldest jobs, and its numbers of jobs, running jobs and waiting consumers."""
-    jobs = []
-    for payload in await _first_items(client, keys.payload):
-        job = payload.key.removeprefix(keys.payload)
-        held, deliveries = keys.held + job, keys.deliveries + job
-        items = await client.get_many([held, deliveries], max_staleness=0, timeout=READ_SECONDS)
-        claim, counter = items[held], items[deliveries]
-        state = {
-            "state": "waiting" if claim is None else "running",
-            "lease": "" if claim is None else str(claim.lease),
-            "deliveries": 0 if counter is None else int(counter.value),
-        }
-        jobs.append(_entry(payload) | state)
+    """Return a queue's counts, and its oldest jobs in each state."""
+    repair = Repair(client._recipes, keys, READ_SECONDS, max_staleness=0)
+    counts = await repair.counts()
+    states: tuple[JobState, ...] = ("running", "waiting", "delayed", "failed")
+    present = [state for state in states if getattr(counts, state)]
+    entries: list[Json] = []
+    for state in present:
+        async for page in repair.pages(state, ENTRIES_MAX // len(present)):
+            entries += map(_entry, page)
     return {
-        "count": await _count(client, keys.job),
-        "running": await _count(client, keys.held),
-        "consumers": await _count(client, keys.consumer),
-        "entries": jobs,
+        "count": counts.waiting + counts.running + counts.delayed,
+        "running": counts.running,
+        "delayed": counts.delayed,
+        "failed": counts.failed,
+        "consumers": counts.consumers,
+        "entries": entries,
     }
 
 
-def _entry(item: Item) -> Json:
-    return {"token": participant(item.key, item.value).token, **preview(item.value)}
+def _entry(job: JobInfo) -> Json:
+    return {
+        "token": job.id,
+        "state": job.state,
+        "lease": str(job.lease or ""),
+        "deliveries": job.deliveries,
+        "error": job.error,
+        "due": job.due,
+        **preview(job.value),
+    }
 
 
 async def _first_items(client: AsyncClient, prefix: bytes) -> list[Item]:

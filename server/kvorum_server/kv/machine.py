@@ -184,7 +184,7 @@ class KvMachine:
         self._prefetcher = Prefetcher(group, self._versions, overlay, cache, self._leases, config)
         history, engine = History(space), overlay.engine
         self.changes = Changes(self._versions, history, engine)
-        locks = LockTable()
+        locks = LockTable(self._versions)
         self._locked = locks.held
         self._sweep = sweep = Sweep(self._versions, self._leases, locks, overlay, config)
         self.unfinished: Sequence[Submission] = sweep.pending

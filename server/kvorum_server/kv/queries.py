@@ -135,7 +135,7 @@ class Queries:
             if kind == "get" and not query.get.revision:
                 # A retry ignores the locks acquired after its first attempt.
                 self._locks.check_read(query.get.key, query.asked_at or NOW)
-            elif kind == "range" and not query.range.revision:
+            elif kind == "range" and not (query.range.revision or query.range.ignores_locks):
                 # Check the whole range, not only the first page, because later pages are read at
                 # the same revision. A blocked retry is queued ahead of new writers.
                 self._check_range(query, log_time)

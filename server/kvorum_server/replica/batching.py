@@ -34,12 +34,13 @@ from kvorum_proto.levels import (
     FENCED_COMMANDS_LEVEL,
     REQUEST_IDS_LEVEL,
     RESERVATION_LEVEL,
+    RETRYING_QUEUES_LEVEL,
     TIMELINE_LEVEL,
     USER_LIMITS_LEVEL,
     USERS_LEVEL,
     WRITE_OPTIONS_LEVEL,
 )
-from kvorum_proto.wire.txns import has_write_options
+from kvorum_proto.wire.txns import has_shared_appends, has_write_options
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.kv.commands.admission import check_command_lengths
@@ -271,10 +272,13 @@ def _check_level(submission: Submission, level: int) -> Error | None:
         return _needs_level("the kept keys of a removed user", EXPIRING_KEYS_LEVEL, level)
     if level < FENCED_COMMANDS_LEVEL and submission.HasField("within"):
         return _needs_level("fenced commands", FENCED_COMMANDS_LEVEL, level)
-    if level < WRITE_OPTIONS_LEVEL:
-        arm = submission.WhichOneof("command")
-        if arm in ("prepare", "decide") and has_write_options(getattr(submission, arm).part):
-            return _needs_level("TTLs, leases and jobs in transactions", WRITE_OPTIONS_LEVEL, level)
+    if level >= RETRYING_QUEUES_LEVEL:
+        return None
+    part = submission.prepare.part if submission.HasField("prepare") else submission.decide.part
+    if level < WRITE_OPTIONS_LEVEL and has_write_options(part):
+        return _needs_level("TTLs, leases and jobs in transactions", WRITE_OPTIONS_LEVEL, level)
+    if has_shared_appends(part):
+        return _needs_level("shared appends", RETRYING_QUEUES_LEVEL, level)
     return None
 
 

@@ -325,6 +325,11 @@ async def test_dashboard_shows_recipes_leases_and_charts(tmp_path: Path) -> None
         async with kv.queue("mail").take():
             await page.goto("#/queues")
             await expect(results).to_contain_text("2 jobs, 1 running")
+        with pytest.raises(KeyError):
+            async with kv.queue("mail", deliveries_max=1).take():
+                raise KeyError("<b>")
+        await expect(results).to_contain_text("1 failed job")
+        await expect(results).to_contain_text("KeyError: '<b>'")
         lease = await kv.grant_lease(600, lease=(1 << 53) + 1)
         await kv.put("leased", "", lease=lease)
         await page.goto("#/leases")

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, DeadlineExceeded, InvalidRequest, LeaseLost
-from kvorum._recipes.queue import FOLLOWERS, KEYS_READ, Queue
+from kvorum._recipes.job_claims import FOLLOWERS, KEYS_READ
+from kvorum._recipes.queue import Queue
 from tests.kit.cluster import (
     Cluster,
     Program,

@@ -37,6 +37,7 @@ PAGES = (
     "docs/guide/coordination.md",
     "docs/guide/data-model.md",
     "docs/guide/moving-keys.md",
+    "docs/guide/queues.md",
     "docs/guide/transactions.md",
     "docs/guide/undo.md",
     "docs/guide/values.md",

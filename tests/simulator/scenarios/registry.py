@@ -18,6 +18,7 @@ from tests.simulator.scenarios.locking import Locking
 from tests.simulator.scenarios.meeting import Meeting
 from tests.simulator.scenarios.publishing import Publishing
 from tests.simulator.scenarios.repeating import Repeating
+from tests.simulator.scenarios.retrying import Retrying
 from tests.simulator.scenarios.reverting import Reverting
 from tests.simulator.scenarios.run import Scenario, ScenarioRun, report_of
 from tests.simulator.scenarios.sharing import Sharing
@@ -43,6 +44,7 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "places": Booking,
     "queue": Working,
     "repeated requests": Repeating,
+    "retries": Retrying,
     "revert": Reverting,
     "shared locks": Sharing,
     "watching": Watching,
@@ -50,6 +52,7 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
 ADAPTERS: dict[str, Profile] = {
     "etcd": options_for_etcd,
     "pipeline": at_highest_level,
+    "retries": at_highest_level,
     "revert": at_highest_level,
 }
 UNDER_LOAD = {

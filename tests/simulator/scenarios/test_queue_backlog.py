@@ -4,7 +4,7 @@ import asyncio
 
 from kvorum import Delete, Put
 from kvorum._operations import Field
-from kvorum._recipes.queue import KEYS_READ
+from kvorum._recipes.job_claims import KEYS_READ
 from tests.simulator.scenarios.process_cluster import run_client
 
 HELD = KEYS_READ // 2 - 1
@@ -22,7 +22,7 @@ def test_consumer_that_loses_its_only_visible_job_takes_the_next_one():
     async def race(kv, delay):
         queue = kv.queue(str(delay))
         ids = await queue.put_many(["job"] * KEYS_READ)
-        keys, queue._expects_free_job = queue._keys, False
+        keys, queue._deliveries._claims._expects_free_job = queue._keys, False
         await kv.txn(then=[Put(keys.held + b"%016x" % one, b"") for one in ids[:HELD]])
         rival = asyncio.create_task(overtake(kv, keys, ids, delay))
         async with queue.take(timeout=5) as job:

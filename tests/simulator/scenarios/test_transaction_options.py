@@ -8,10 +8,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum import JSON, InvalidRequest, LeaseLost, LeaseNotFound, OutOfBounds
-from kvorum._core.results import PREPARED
-from kvorum._io.transaction_ids import new_identity
-from kvorum._kv.jobs import AnyQueue
-from kvorum_proto.command_pb2 import CommandBatch, Prepare
+from kvorum._kv.new_jobs import AnyQueue
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 from tests.simulator.scenarios.test_fenced_writes import key_for
 
@@ -177,24 +174,6 @@ def test_block_finishes_its_job_only_if_the_transaction_is_known_to_have_failed(
                 async with t:
                     t.increment("a", maximum=0)
         assert await queue.size() == 0
-
-    run_client(program)
-
-
-def test_consumer_outwaits_a_producer_that_stalls_in_its_commit():
-    async def program(kv):
-        queue, caller, batch = kv.queue("q"), kv._caller, CommandBatch()
-        await queue.put("1")
-        group = (await caller.table("put", None)).group_of(queue._keys.job)
-        identity = await new_identity(caller, group % 4 + 1, asyncio.get_running_loop().time() + 20)
-        prepare = batch.submissions.add(prepare=Prepare(transaction=identity)).prepare
-        prepare.part.writes.add(put={"key": bytes(queue._keys.job), "sequential": True})
-        await caller.command_on(queue._keys.job, batch, PREPARED, None)
-        with pytest.raises(TimeoutError, match="no job arrived"):
-            async with queue.take(timeout=1):
-                pass
-        async with queue.take() as job:
-            assert job.value == b"1"
 
     run_client(program)
 

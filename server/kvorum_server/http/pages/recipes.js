@@ -14,21 +14,39 @@ const KINDS = {
 const valueCell = (entry) => element("div", { class: "clamp" }, ...preview(entry));
 
 function stateCell({ state, mode, lease }) {
-  const text = element("span", { class: state.endsWith("waiting") ? "" : "active" }, mode ? `${state} (${mode})` : state);
+  const isIdle = state.endsWith("waiting") || state === "delayed" || state === "failed";
+  const text = element("span", { class: isIdle ? "" : "active" }, mode ? `${state} (${mode})` : state);
   return lease ? [text, note(" · "), link("leases", { lease }, "lease")] : text;
+}
+
+function jobTable(jobs) {
+  const columns = [">job", "state", "value", ">deliveries"];
+  const rows = jobs.map((job) => [String(job.token), stateCell(job), valueCell(job), integer(job.deliveries)]);
+  if (jobs.some((job) => job.error)) {
+    columns.push("last error");
+    jobs.forEach((job, index) => rows[index].push(element("div", { class: "clamp" }, job.error ?? "")));
+  }
+  return table(columns, rows);
+}
+
+function queueSummary(queue) {
+  const parts = [counted(queue.count, "job"), `${integer(queue.running)} running`];
+  if (queue.delayed) parts.push(`${integer(queue.delayed)} delayed`);
+  parts.push(counted(queue.consumers, "waiting consumer"));
+  if (queue.failed) parts.push(counted(queue.failed, "failed job"));
+  return parts.join(", ");
 }
 
 function card(one) {
   const isQueue = one.kind === "queue";
   const summary = isQueue
-    ? `${counted(one.count, "job")}, ${integer(one.running)} running, ${counted(one.consumers, "waiting consumer")}`
+    ? queueSummary(one)
     : counted(one.count, one.kind === "election" ? "candidate" : "client");
   const entries = isQueue
-    ? table([">job", "state", "value", ">deliveries"],
-      one.entries.map((job) => [String(job.token), stateCell(job), valueCell(job), integer(job.deliveries)]))
+    ? jobTable(one.entries)
     : table([">token", "state", one.kind === "election" ? "value" : "owner"],
       one.entries.map((entry) => [String(entry.token), stateCell(entry), valueCell(entry)]));
-  const omitted = one.count - one.entries.length;
+  const omitted = one.count + (one.failed ?? 0) - one.entries.length;
   return element("article", { class: "recipe" },
     element("h3", { class: "clamp" }, nameElement(atob(one.name_base64))),
     element("p", {}, note(`${KINDS[one.kind]} · ${summary}`)),

@@ -1,7 +1,8 @@
 """The locks that prepared transactions hold until they finish.
 
 A prepared transaction holds an *exclusive* lock on every key that it will write and a *shared* lock
-on every key and range that it has read. A sequential put locks every key that it may create.
+on every key and range that it has read. A sequential put locks every key that it may create. Its
+suffix is assigned only at the commit, so it can share that lock with other sequential puts.
 
 Locks block not only other transactions, but also plain puts and gets. A conflicting request is
 rejected as LOCKED instead of waiting, so deadlocks are impossible. If a lease expires, the deletion
@@ -9,9 +10,11 @@ of its locked keys is postponed until they are unlocked.
 """
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
 from kvorum_server.kv.rejection import Rejection
+from kvorum_server.kv.versions.mvcc import Versions
 
 NOW = 1 << 64
 """A placeholder for the start time of a read, which is later than any real timestamp.
@@ -22,6 +25,15 @@ Any write lock on the key therefore blocks the read.
 
 TO_THE_END = b"\x00"
 """The range end that means the end of the key space."""
+
+
+class AppendLock(NamedTuple):
+    """The lock of a transaction's sequential puts under one prefix."""
+
+    transaction: bytes
+    prefix: bytes
+    first_suffix: int
+    is_shared: bool
 
 
 class LockTable:
@@ -42,9 +54,10 @@ class LockTable:
     True
     """
 
-    __slots__ = ("_appends", "_readers", "_scans", "_since", "_writers", "held")
+    __slots__ = ("_appends", "_readers", "_scans", "_since", "_versions", "_writers", "held")
 
-    def __init__(self) -> None:
+    def __init__(self, versions: Versions | None = None) -> None:
+        self._versions = versions
         self.held: dict[bytes, TransactionPart] = {}
         """The keys and ranges that each transaction has locked. Empty if there are no locks."""
         self._since: dict[bytes, int] = {}
@@ -55,8 +68,7 @@ class LockTable:
         self._readers: dict[bytes, set[bytes]] = {}
         self._scans: list[tuple[bytes, bytes, bytes]] = []
         """(transaction, first key, range end) of each shared range lock."""
-        self._appends: list[tuple[bytes, bytes, bytes]] = []
-        """The same for the exclusive range locks of sequential puts."""
+        self._appends: list[AppendLock] = []
 
     # --- Acquire and release ---
 
@@ -72,8 +84,8 @@ class LockTable:
         self._since[number] = since
         if part.first_suffix:
             for prefix in sorted({one.put.key for one in part.writes if one.put.sequential}):
-                start, end = sequential_range(prefix, part.first_suffix)
-                self._appends.append((number, start, end))
+                lock = AppendLock(number, prefix, part.first_suffix, part.shares_appends)
+                self._appends.append(lock)
         for key in _written_keys(part):
             assert key not in self._writers, "the key already has an exclusive lock"
             self._writers[key] = number
@@ -90,7 +102,7 @@ class LockTable:
         for key in _written_keys(part):
             del self._writers[key]
         if part.first_suffix:
-            self._appends = [append for append in self._appends if append[0] != number]
+            self._appends = [lock for lock in self._appends if lock.transaction != number]
         for key in {read.key for read in part.reads}:
             readers = self._readers[key]
             readers.remove(number)
@@ -116,16 +128,17 @@ class LockTable:
         # a newer one.
         return writer is None or self._since[writer] > asked_at
 
-    def may_write(self, key: bytes) -> bool:
+    def may_write(self, key: bytes, is_append: bool = False) -> bool:
         """Return whether `key` may be written: no transaction has locked it for reading or writing,
         and it is not in a range that a transaction has locked for reading.
 
-        Keys that do not exist can be locked too, which prevents phantom reads.
+        Keys that do not exist can be locked too, which prevents phantom reads. With `is_append`,
+        shared locks of sequential puts do not count.
         """
         return (
             key not in self._writers
             and key not in self._readers
-            and not self._appenders(key, b"")
+            and not self._appenders(key, b"", is_append)
             and not any(is_in_range(key, start, end) for _, start, end in self._scans)
         )
 
@@ -141,12 +154,20 @@ class LockTable:
             return False
         return not any(is_in_range(key, start, range_end) for key in self._writers)
 
-    def _appenders(self, start: bytes, range_end: bytes) -> list[bytes]:
-        return [
-            number
-            for number, first, end in self._appends
-            if is_in_range(start, first, end) or is_in_range(first, start, range_end)
-        ]
+    def _appenders(self, start: bytes, range_end: bytes, is_append: bool = False) -> list[bytes]:
+        """Return the transactions whose sequential puts may create a key in the range."""
+        transactions = []
+        for lock in self._appends:
+            if lock.is_shared and is_append:
+                continue
+            first_suffix = lock.first_suffix
+            if lock.is_shared and self._versions is not None:
+                # The keys that others have appended since the prepare are not locked.
+                first_suffix = self._versions.revision + 1
+            first, end = sequential_range(lock.prefix, first_suffix)
+            if is_in_range(start, first, end) or is_in_range(first, start, range_end):
+                transactions.append(lock.transaction)
+        return transactions
 
     def written_since(self, start: bytes, range_end: bytes) -> int:
         """Return when the oldest write lock on a key in [`start`, `range_end`) was acquired, in
@@ -164,10 +185,11 @@ class LockTable:
                 return
             yield self.held[number]
 
-    def may_write_range(self, start: bytes, range_end: bytes) -> bool:
+    def may_write_range(self, start: bytes, range_end: bytes, is_append: bool = False) -> bool:
         """Return whether no key in [`start`, `range_end`) is locked for reading or writing."""
         return (
-            self.may_read_range(start, range_end)
+            not self._appenders(start, range_end, is_append)
+            and not any(is_in_range(key, start, range_end) for key in self._writers)
             and not any(is_in_range(key, start, range_end) for key in self._readers)
             and not any(
                 is_in_range(start, other, end) or is_in_range(other, start, range_end)
@@ -182,9 +204,9 @@ class LockTable:
         if not self.may_read(key, asked_at):
             raise locked()
 
-    def check_write(self, key: bytes) -> None:
+    def check_write(self, key: bytes, is_append: bool = False) -> None:
         """Raise a LOCKED error if a transaction has locked `key`."""
-        if not self.may_write(key):
+        if not self.may_write(key, is_append):
             raise locked()
 
     def check_read_range(self, start: bytes, range_end: bytes) -> None:
@@ -192,9 +214,9 @@ class LockTable:
         if not self.may_read_range(start, range_end):
             raise locked()
 
-    def check_write_range(self, start: bytes, range_end: bytes) -> None:
+    def check_write_range(self, start: bytes, range_end: bytes, is_append: bool = False) -> None:
         """Raise a LOCKED error if a transaction has locked any key in the range."""
-        if not self.may_write_range(start, range_end):
+        if not self.may_write_range(start, range_end, is_append):
             raise locked()
 
 

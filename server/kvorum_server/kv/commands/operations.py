@@ -77,7 +77,7 @@ class Operations:
             key = self._sequential(key)
             result.put.key = key
         if self._locks.held:
-            self._locks.check_write(key)
+            self._locks.check_write(key, is_append=put.sequential)
         present = versions.get(key) if put.previous or put.ignore_value else versions.head(key)
         if present is None and (put.ignore_value or put.ignore_lease):
             raise Rejection(

@@ -24,6 +24,8 @@ from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.mvcc import Versions
 
 QUEUE_PREFIX = b"\x00queue\x00"
+MOVED_BYTES_MAX = 1024
+"""The largest value in a txn that moves a job. It has room for the job's last error."""
 
 FREEING_COMMANDS = frozenset(
     {
@@ -68,7 +70,7 @@ TOO_LARGE = Error(
 def needs_space(submission: Submission, is_quota_only: bool) -> bool:
     """Return whether `submission` must be rejected while space is short.
 
-    If only the quota is exceeded, the disk still has space for the claims that drain a queue.
+    If only the quota is exceeded, the disk still has space for the writes that drain a queue.
     """
     command = submission.WhichOneof("command")
     if command in ("prepare", "decide"):
@@ -76,8 +78,11 @@ def needs_space(submission: Submission, is_quota_only: bool) -> bool:
         return bool(list(_growing(getattr(submission, command).part.writes)))
     if command != "txn":
         return command not in FREEING_COMMANDS
-    branches = (list(_growing(branch)) for branch in _alternatives(submission.txn))
-    return any(growing and not (is_quota_only and _is_claim(growing)) for growing in branches)
+    for branch in _alternatives(submission.txn):
+        growing = list(_growing(branch))
+        if growing and not (is_quota_only and (_is_claim(growing) or _is_move(branch, growing))):
+            return True
+    return False
 
 
 def _alternatives(txn: Txn) -> Iterator[Iterable[Operation]]:
@@ -113,6 +118,23 @@ def _is_claim(growing: list[Operation]) -> bool:
         and put.key.startswith(QUEUE_PREFIX)
         and (counter is None or counter.increment.key.startswith(QUEUE_PREFIX))
     )
+
+
+def _is_move(branch: Iterable[Operation], growing: list[Operation]) -> bool:
+    """Return whether `branch` only changes the state of jobs, for example from delayed to waiting.
+
+    Such a branch replaces each key that it deletes with at most two small ones.
+    """
+    puts_left = 2 * sum(operation.delete.key.startswith(QUEUE_PREFIX) for operation in branch)
+    for operation in growing:
+        put, increment = operation.put, operation.increment
+        if increment.key.startswith(QUEUE_PREFIX) and increment.by < 0:  # an unused delivery
+            continue
+        is_small = len(put.value) <= MOVED_BYTES_MAX and not (put.sequential or put.ignore_value)
+        if not (puts_left and is_small and put.key.startswith(QUEUE_PREFIX)):
+            return False
+        puts_left -= 1
+    return True
 
 
 def atomic_ranges(command: Submission | Operation) -> Iterator[DeleteRange]:

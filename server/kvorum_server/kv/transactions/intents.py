@@ -4,8 +4,6 @@ Preparing turns each write into an *intent*: a put or delete that has passed all
 cannot fail at commit. Its key is locked, so no other write can interfere before it is applied.
 """
 
-from itertools import zip_longest
-
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart
 from kvorum_server.kv.commands.locks import TO_THE_END, LockTable, sequential_range
 from kvorum_server.kv.commands.operations import Operations
@@ -65,10 +63,11 @@ class Intents:
         intents = TransactionPart()
         try:
             for operation in part.writes:
-                intent = self._intent(operation)
+                intent = self._intent(operation, part.shares_appends)
                 put = intent.put
                 if put.sequential:
                     intents.first_suffix = self._versions.revision + 1
+                    intents.shares_appends = part.shares_appends
                 elif put.lease or put.ttl_ms:
                     self._check_limits(put)
                     intents.owner = self._leases.user
@@ -120,13 +119,13 @@ class Intents:
                     "lease has expired or was revoked; try again",
                 )
 
-    def _intent(self, operation: Operation) -> Operation:
+    def _intent(self, operation: Operation, shares_appends: bool) -> Operation:
         match operation.WhichOneof("operation"):
             case "put":
                 put = operation.put
                 if put.sequential:
                     start, end = sequential_range(put.key, self._versions.revision + 1)
-                    self._locks.check_write_range(start, end)
+                    self._locks.check_write_range(start, end, is_append=shares_appends)
                     return operation
                 self._locks.check_write(put.key)
                 if put.ignore_lease:
@@ -177,13 +176,26 @@ class Intents:
             self._append([one.put for one in part.writes if one.put.sequential])
 
     def _append(self, puts: list[Put]) -> None:
-        """Write the n-th put of every prefix at the n-th next revision, which is its suffix."""
-        by_prefix: dict[bytes, list[Put]] = {}
+        """Write the n-th put of every prefix at the n-th next revision, which is its suffix.
+
+        A put with `shares_suffix` instead joins the revision of the put before it.
+        """
+        by_revision: list[list[Put]] = []
+        counts: dict[bytes, int] = {}
+        position = 0
         for put in puts:
-            by_prefix.setdefault(put.key, []).append(put)
-        for row in zip_longest(*by_prefix.values()):
+            if not put.shares_suffix:
+                position = 0
+            # Two puts of one prefix never get the same suffix, whatever the client has requested.
+            position = max(position, counts.get(put.key, 0))
+            counts[put.key] = position + 1
+            if position == len(by_revision):
+                by_revision.append([])
+            by_revision[position].append(put)
+        prefix_order = {prefix: rank for rank, prefix in enumerate(counts)}
+        for row in by_revision:
             suffix = b"%016x" % (self._versions.commit() + 1)
-            for put in filter(None, row):
+            for put in sorted(row, key=lambda put: prefix_order[put.key]):
                 self._versions.put(put.key + suffix, put.value)
 
 

@@ -1,0 +1,162 @@
+"""One delivery of a job, as a context manager."""
+
+import asyncio
+from types import TracebackType
+from typing import Self
+
+from kvorum._blocking import BlockingContext, BlockingEvent, attribute
+from kvorum._errors import InvalidRequest, LeaseLost
+from kvorum._io.caller import Caller
+from kvorum._io.tracing import traced
+from kvorum._kv.fence import Fence
+from kvorum._kv.guard import LossGuard
+from kvorum._kv.jobs import Completion
+from kvorum._kv.reentry_check import ReentryCheck
+from kvorum._recipes.job_claims import Taken
+from kvorum._recipes.job_deliveries import Deliveries
+from kvorum._types import Duration
+
+
+@traced("queue.", "_deliveries.client.caller", __aenter__="queue.take")
+class Job:
+    """A job from a `Queue`, held for the duration of an `async with` block.
+
+    Created by `Queue.take`; do not construct it directly. The job is deleted when the block ends
+    normally. If the block raises, the job returns to its position in the queue, as the queue's
+    `retry_delay` and `deliveries_max` allow. If the consumer's lease is lost, another consumer may
+    get the job; `lost` is then set and the block raises `LeaseLost` on exit.
+
+    Outside the block, all properties except `lost` raise `InvalidRequest`.
+    """
+
+    def __init__(
+        self, deliveries: Deliveries, *, timeout: Duration | None, cancel_on_loss: bool
+    ) -> None:
+        self._deliveries = deliveries
+        self._timeout = timeout
+        self._guard = LossGuard(
+            LeaseLost,
+            f"the job of {deliveries.name}",
+            deliveries.client.leases.resume,
+            cancel=cancel_on_loss,
+        )
+        self._reentry = ReentryCheck(
+            "this Job object is already in use; call take() for each 'async with'"
+        )
+        self._taken: Taken | None = None
+
+    def __repr__(self) -> str:
+        return f"<Job of {self._deliveries.name}>"
+
+    def _require_taken(self) -> Taken:
+        if self._taken is None:
+            raise InvalidRequest(
+                "this Job was used before or after its 'async with' block; use it only inside "
+                "'async with queue.take() as job'"
+            )
+        return self._taken
+
+    @property
+    def id(self) -> int:
+        """The id that `Queue.put` returned."""
+        return int(self._require_taken().job, 16)
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is greater than that of every earlier delivery of the job."""
+        return self._require_taken().token
+
+    @property
+    def fence(self) -> Fence:
+        """This delivery, as a `holding` argument for another process.
+
+        Raises:
+            LeaseLost: The job has been lost.
+        """
+        taken = self._require_taken()
+        if taken.completion.is_committed:
+            raise InvalidRequest("a transaction has finished this job; write in that transaction")
+        if self.lost.is_set():
+            raise self._guard.failure()
+        return taken.contender.fence(self._deliveries.keys.held + taken.job, taken.token)
+
+    @property
+    def value(self) -> bytes:
+        """The value that was passed to `Queue.put`."""
+        return self._require_taken().value
+
+    @property
+    def deliveries(self) -> int:
+        """The number of times that this job was delivered, including this time; 1 unless an earlier
+        consumer failed.
+        """
+        return self._require_taken().deliveries
+
+    @property
+    def remaining(self) -> float:
+        """The seconds left on this consumer's lease on the job. No other consumer can get the job
+        during this time, even if the client fails to renew the lease.
+        """
+        return self._require_taken().contender.remaining
+
+    @property
+    def lost(self) -> asyncio.Event:
+        """An event that is set when this consumer loses its claim on the job, which another
+        consumer may then receive.
+        """
+        return self._guard.lost
+
+    def _completion(self, caller: Caller) -> tuple[Fence, Completion]:
+        self._deliveries.check_client(caller)
+        return self.fence, self._require_taken().completion
+
+    async def __aenter__(self) -> Self:
+        with self._reentry:
+            self._taken = await self._deliveries.take(self._timeout)
+        contender, completion = self._taken.contender, self._taken.completion
+        lose = self._guard.reset(lambda: None if completion.is_committed else contender.loss())
+        contender.on_loss(lambda reason: None if completion.is_committed else lose(reason))
+        self._guard.enter()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        failure = self._guard.exit(error)
+        taken, self._taken = self._require_taken(), None
+        self._reentry.leave()
+        completion = taken.completion
+        if error is None and completion.is_committed:
+            failure = None
+        # The block may have caught the error of a transaction that was to finish the job. If that
+        # transaction failed or is undecided, finishing the job here could lose its effects.
+        cause = completion.failure if error is None else error
+        should_finish = cause is None and failure is None and not completion.transactions
+        try:
+            if cause is not None and not completion.is_committed:
+                await self._deliveries.give_back(taken, cause)
+            elif should_finish and not await self._deliveries.finish(taken):
+                taken.contender.lose()
+                failure = self._guard.failure(taken.contender.loss())
+        finally:
+            await taken.contender.leave()
+        if failure is not None:
+            raise failure from error
+
+
+class BlockingJob(BlockingContext[Job]):
+    """Blocking version of `Job`, with the same methods and properties.
+
+    Created by the methods of `Client` and its objects; do not construct it directly.
+    """
+
+    id = attribute(Job.id)
+    token = attribute(Job.token)
+    fence = attribute(Job.fence)
+    value = attribute(Job.value)
+    deliveries = attribute(Job.deliveries)
+    remaining = attribute(Job.remaining)
+    lost = attribute(Job.lost, BlockingEvent)

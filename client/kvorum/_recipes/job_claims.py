@@ -1,0 +1,222 @@
+"""Give each free job of a queue to one consumer.
+
+Jobs and waiting consumers are both ordered by arrival, and the k-th consumer gets the k-th free
+job. Every consumer sees both lists, so consumers that arrive together claim different jobs. A
+consumer that finds free jobs and no waiting consumer claims one without registering.
+
+A claim is a txn that checks that the job is still free. The reads before it therefore need not wait
+for transactions, and a client that dies during a commit does not stop the other consumers.
+"""
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from kvorum._core.results import RANGE, TXN
+from kvorum._errors import DeadlineExceeded, LimitExceeded, Locked, Unavailable, UnknownOutcome
+from kvorum._kv.jobs import Completion
+from kvorum._operations import prefix_end
+from kvorum._recipes.client import RecipeClient
+from kvorum._recipes.contender import Contender, NotEmpty, contend, send_grant, while_held
+from kvorum._recipes.job_keys import Keys, match
+from kvorum._recipes.job_schedule import FIRST_READ_SHARE, Schedule
+from kvorum._recipes.job_timer import TakeTimer
+from kvorum._recipes.mirror import mirrored, read_state, until_deleted
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.command_pb2 import CommandBatch, Query, Result
+from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
+
+FOLLOWERS = 8
+"""The number of waiting consumers that watch a queue for new jobs.
+
+Any further consumers sleep until they are near the front of the waiting list, so that a new job
+does not wake all consumers.
+"""
+KEYS_READ = 32
+"""The initial limit on the number of keys that a consumer reads when it searches the queue for a
+free job. If a search reaches the limit without finding a job, the `Queue` object raises its own
+limit by 50%.
+"""
+CANDIDATES = 4
+"""The number of free jobs that a direct claim tries, because concurrent consumers compete."""
+
+_RANGE_UNLESS_LOCKED = replace(RANGE, waits_for_locks=False)
+
+
+class Taken(NamedTuple):
+    """A job that a consumer has claimed."""
+
+    contender: Contender
+    token: int
+    job: bytes
+    value: bytes
+    deliveries: int
+    completion: Completion
+
+
+class Claims:
+    """Claims the jobs of one queue."""
+
+    def __init__(self, client: RecipeClient, keys: Keys, ttl_ms: int) -> None:
+        self._client = client
+        self._keys = keys
+        self._ttl_ms = ttl_ms
+        self._keys_read = KEYS_READ
+        self._expects_free_job = True
+        """False while takes have to wait, when trying a direct claim would waste a read."""
+
+    async def claim(self, timer: TakeTimer) -> Taken | None:
+        """Claim a job, and leave `timer` paused. Return None if the lease is lost."""
+        timer.resume()
+        schedule = Schedule.of(self._client, self._keys)
+        await schedule.check()
+        taken = await self._take_directly(timer) if self._expects_free_job else None
+        if taken is None:
+            self._expects_free_job = False
+            timer.resume()
+            with schedule.watching():
+                taken = await self._take_in_turn(timer)
+        if taken is not None and not taken.contender.is_held:  # another consumer may get the job
+            kept_lease = taken.contender.kept_lease
+            self._client.leases.revoke(kept_lease.group, kept_lease.lease)
+            return None
+        return taken
+
+    async def _take_directly(self, timer: TakeTimer) -> Taken | None:
+        """Claim a free job with one read and one write. Return None if the caller must register."""
+        client, keys = self._client, self._keys
+        seconds = FIRST_READ_SHARE * client.caller.seconds(None)
+        try:
+            lines = await read_state(
+                client, keys.lines, limit=self._keys_read, timeout=seconds, ignores_locks=True
+            )
+        except (Unavailable, DeadlineExceeded, Locked):
+            return None
+        jobs, waiting = match(lines, prefix_end(keys.consumer))
+        if waiting or not jobs:
+            return None
+        # A consumer that registers from now on is behind this one, so the claim ignores it.
+        batch, lease, txn = CommandBatch(), client.leases.new_id(), None
+        may_chain = client.caller.dispatcher.directory.level >= CLAIM_CHAIN_LEVEL
+        for job in jobs[: CANDIDATES if may_chain else 1]:
+            txn = batch.submissions.add().txn if txn is None else txn.failure.add().txn
+            self._start_claim(txn, job)
+            txn.success.add(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=self._ttl_ms))
+            txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
+        timer.pause()
+        try:
+            holder, results = await send_grant(client.leases, keys.held, batch, lease, self._ttl_ms)
+        except (NotEmpty, LimitExceeded):  # low txn limits may still admit a single claim
+            return None
+        except (DeadlineExceeded, Locked):
+            timer.begin()
+            return None
+        return self._taken(holder, holder.token, results)
+
+    async def _take_in_turn(self, timer: TakeTimer) -> Taken | None:
+        """Register as a consumer, and wait for a job. Return None if the lease is lost first."""
+        contender = await contend(self._client.leases, self._keys.consumer, ttl_ms=self._ttl_ms)
+        timer.expects_job = partial(self._expects_job, contender)
+
+        async def wait() -> Taken | None:
+            timer.resume()
+            try:
+                return await self._wait(contender, timer)
+            except (DeadlineExceeded, Locked):
+                # A stalled transaction must not suspend the caller's timeout.
+                timer.begin()
+                raise
+
+        try:
+            taken = await while_held(contender, wait)
+        except BaseException as error:
+            contender.abandon()
+            if isinstance(error, UnknownOutcome):
+                raise Unavailable(f"could not take a job from the queue: {error}") from error
+            raise
+        if taken is None:
+            contender.lose()
+        return taken
+
+    async def _wait(self, contender: Contender, timer: TakeTimer) -> Taken | None:
+        """Wait for the job of `contender`, and claim it. Return None if its key is deleted."""
+        is_first = True
+        while True:
+            keys_read = self._keys_read  # other tasks may increase it during the loop
+            async with aclosing(
+                mirrored(self._client, self._keys.lines, limit=keys_read, ignores_locks=True)
+            ) as mirror:
+                async for lines in mirror:
+                    jobs, ahead = match(lines, contender.key)
+                    is_first = is_first and bool(jobs) and not ahead
+                    if jobs:
+                        timer.pause()
+                        taken = await self._claim(contender, jobs[0])
+                        if taken is not None:
+                            self._expects_free_job = is_first
+                            return taken
+                        timer.resume()
+                    # Events cannot reveal the jobs beyond the keys read, so read again.
+                    if len(lines) >= keys_read and (not jobs or contender.key in lines):
+                        break
+                    if not jobs:
+                        timer.begin()
+                        if len(ahead) >= FOLLOWERS:
+                            break
+                    if contender.key not in lines:
+                        return None
+            if jobs:  # another consumer was faster
+                continue
+            if len(lines) >= keys_read:
+                self._keys_read = max(self._keys_read, keys_read + keys_read // 2)
+            else:
+                # Sleep until the consumer that is `FOLLOWERS` positions ahead has stopped waiting.
+                await until_deleted(
+                    self._client, ahead[-FOLLOWERS], ahead[-FOLLOWERS], lines.revision
+                )
+
+    async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
+        """Replace the key of `contender` with a claim. Return None if that key or `job` is gone."""
+        keys, lease, batch = self._keys, contender.kept_lease.lease, CommandBatch()
+        txn = batch.submissions.add().txn
+        self._start_claim(txn, job)
+        txn.compares.add(key=contender.key, lease=lease)
+        # Other consumers receive these changes as separate watch events, in this order. If the
+        # delete came first, the next consumer would try to claim the same job.
+        txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
+        txn.success.add().delete.key = contender.key
+        answer = await self._client.caller.command_on(keys.job, batch, TXN, None)
+        return self._taken(contender, answer.revision, answer.results) if answer.succeeded else None
+
+    async def _expects_job(self, contender: Contender) -> bool:
+        """Return whether a job is free for `contender`, or a transaction may have added one."""
+        caller, lines = self._client.caller, self._keys.lines
+        query = Query()
+        query.range.key, query.range.range_end = lines, prefix_end(lines)
+        query.range.limit = self._keys_read
+        route = caller.dispatcher.route(contender.kept_lease.group)
+        seconds = FIRST_READ_SHARE * caller.seconds(None)
+        try:
+            page = await caller.query(route, query, _RANGE_UNLESS_LOCKED, seconds)
+        except Locked:
+            return True
+        jobs, ahead = match((item.key for item in page.items), contender.key)
+        return bool(jobs) and len(ahead) < FOLLOWERS
+
+    def _start_claim(self, txn: wire.Txn, job: bytes) -> None:
+        """Make `txn` require that `job` is free, count the delivery and read the payload."""
+        keys = self._keys
+        txn.compares.add(key=keys.job + job, version=1)
+        txn.compares.add(key=keys.held + job, version=0)
+        txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=1))
+        txn.success.add().range.key = keys.payload + job
+
+    def _taken(self, contender: Contender, token: int, results: Sequence[Result]) -> Taken:
+        """Decode the `results` of a successful claim."""
+        deliveries = results[0].increment.value
+        payload = results[1].range.items[0]
+        job = payload.key.removeprefix(self._keys.payload)
+        completion = Completion(self._keys.of_running(job))
+        return Taken(contender, token, job, payload.value, deliveries, completion)

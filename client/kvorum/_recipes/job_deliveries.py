@@ -1,0 +1,181 @@
+"""Start and end the deliveries of a queue's jobs.
+
+A delivery ends with a txn that checks that its claim is still valid. Without such a txn, the claim
+disappears with its lease, and the job is free again with its position and delivery count. That is
+the fallback for every error here, so a job is never lost.
+"""
+
+from asyncio import CancelledError
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from traceback import format_exception_only
+
+from kvorum._core.results import TXN
+from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, UnknownOutcome
+from kvorum._interrupts import is_from_signal_handler
+from kvorum._io.tracing import traced
+from kvorum._operations import Delete, Field, Increment, Operation, Txn, as_timeout, write_txn
+from kvorum._recipes.client import RecipeClient
+from kvorum._recipes.job_claims import Claims, Taken
+from kvorum._recipes.job_keys import Keys
+from kvorum._recipes.job_schedule import Schedule, leader_time_ms
+from kvorum._recipes.job_timer import TakeTimer
+from kvorum._types import Duration
+from kvorum_proto.command_pb2 import CommandBatch
+from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
+
+PAUSE_MS_MAX = 600_000
+"""The pause between deliveries doubles up to this value, unless `retry_delay` is longer."""
+JITTER_SHARE = 0.25
+ERROR_BYTES_MAX = 1000
+WARNING_DELIVERIES = 5
+"""The delivery at which a queue without retry options logs a warning."""
+UNFINISHED = b"the last consumer did not finish the job; it may have crashed or lost its lease"
+
+
+@dataclass(frozen=True, slots=True)
+class RetryPolicy:
+    """The options of a queue for jobs that fail. 0 disables an option."""
+
+    delay_ms: int = 0
+    deliveries_max: int = 0
+
+    @property
+    def is_set(self) -> bool:
+        return bool(self.delay_ms or self.deliveries_max)
+
+    def pause_ms(self, deliveries: int) -> int:
+        """Return the pause after a job has failed in its delivery number `deliveries`.
+
+        >>> [RetryPolicy(1000).pause_ms(deliveries) for deliveries in (1, 2, 3, 10**9)]
+        [1000, 2000, 4000, 600000]
+        """
+        doublings = min(deliveries - 1, PAUSE_MS_MAX.bit_length())
+        return min(self.delay_ms << doublings, max(self.delay_ms, PAUSE_MS_MAX))
+
+
+@traced("queue.", "client.caller", finish="queue.acknowledge", take=None, give_back=None)
+class Deliveries:
+    """Delivers the jobs of one queue according to a `RetryPolicy`."""
+
+    def __init__(
+        self, client: RecipeClient, name: str, keys: Keys, ttl_ms: int, policy: RetryPolicy
+    ) -> None:
+        self.client = client
+        self.name = name
+        self.keys = keys
+        self._policy = policy
+        self._claims = Claims(client, keys, ttl_ms)
+
+    def check_client(self, caller: object) -> None:
+        """Raise `InvalidRequest` unless a transaction of `caller` may use this queue."""
+        if caller is not self.client.caller:
+            raise InvalidRequest(
+                f"the queue {self.name} belongs to another client; create it with the "
+                "transaction's client"
+            )
+
+    async def take(self, timeout: Duration | None) -> Taken:
+        """Wait for a job that has a delivery left, and claim it."""
+        caller, policy = self.client.caller, self._policy
+        timer = TakeTimer(None if timeout is None else as_timeout(timeout), caller.seconds(None))
+        if policy.is_set:
+            await check_level(self.client, "retry_delay and deliveries_max", None)
+        async with timer.running(f"no job arrived in {self.name}"):
+            while True:
+                taken = await self._claims.claim(timer)
+                if taken is None:
+                    continue
+                # This check at the claim also counts the deliveries that killed their consumers.
+                if not 0 < policy.deliveries_max < taken.deliveries:
+                    break
+                await self._give_up(taken)
+        if taken.deliveries == WARNING_DELIVERIES and not policy.is_set:
+            caller.environment.log.warning(
+                "job %d of the queue %s keeps failing and delays the jobs behind it; pass "
+                "retry_delay and deliveries_max to kv.queue()",
+                int(taken.job, 16),
+                self.name,
+            )
+        return taken
+
+    async def _give_up(self, taken: Taken) -> None:
+        """Keep a job as failed, because it was claimed once too often."""
+        try:
+            await self._end(taken, [*self.keys.fail(taken.job, UNFINISHED), self._uncount(taken)])
+        except (DeadlineExceeded, UnknownOutcome):
+            pass  # the next claim tries again, and reports an outage as `Unavailable`
+        finally:
+            taken.contender.abandon()
+
+    async def finish(self, taken: Taken) -> bool:
+        """Delete a completed job. Return False, and delete nothing, if its claim has been lost."""
+        *stored, _claim = self.keys.of_running(taken.job)
+        # Keep trying while the lease lasts, because a failure causes another delivery.
+        seconds = max(taken.contender.remaining, self.client.caller.seconds(None))
+        return await self._end(taken, [Delete(key) for key in stored], seconds)
+
+    async def give_back(self, taken: Taken, error: BaseException) -> None:
+        """Apply the policy to a job whose delivery has ended with `error`."""
+        # The caller is about to raise `error`, which a failure here must not replace.
+        with suppress(KvorumError):
+            if taken.contender.is_held and (changes := await self._after(taken, error)):
+                await self._end(taken, changes)
+                Schedule.of(self.client, self.keys).invalidate()
+
+    async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
+        """Return the changes to a job after `error`; none if it simply becomes free again."""
+        policy = self._policy
+        if _is_cancellation(error):
+            return [self._uncount(taken)] if policy.is_set else []
+        if 0 < policy.deliveries_max <= taken.deliveries:
+            return self.keys.fail(taken.job, _text_of(error))
+        if not policy.delay_ms:
+            return []
+        jitter = 1 + JITTER_SHARE * self.client.caller.environment.randomness.random()
+        pause_ms = round(policy.pause_ms(taken.deliveries) * jitter)
+        now_ms = await leader_time_ms(self.client, self.keys, None)
+        return self.keys.delay(taken.job, now_ms + pause_ms, _text_of(error))
+
+    def _uncount(self, taken: Taken) -> Increment:
+        return Increment(self.keys.deliveries + taken.job, -1)
+
+    async def _end(
+        self, taken: Taken, changes: Sequence[Operation], timeout: float | None = None
+    ) -> bool:
+        """Apply `changes` and revoke the claim, if that is still valid. Return whether it was."""
+        kept_lease = taken.contender.kept_lease
+        is_claimed = Field("lease", self.keys.held + taken.job) == kept_lease.lease
+        batch = CommandBatch()
+        txn = batch.submissions.add().txn
+        write_txn(txn, Txn(when=[is_claimed], then=changes))
+        txn.success.add().lease_revoke.lease = kept_lease.lease
+        response = await self.client.caller.command_on(self.keys.job, batch, TXN, timeout)
+        if response.succeeded:
+            self.client.leases.forget(kept_lease)
+        return response.succeeded
+
+
+async def check_level(client: RecipeClient, features: str, timeout: Duration | None) -> None:
+    """Raise `InvalidRequest` if the cluster cannot have delayed and failed jobs yet."""
+    await client.caller.table("queue", timeout)
+    if (level := client.caller.dispatcher.directory.level) < RETRYING_QUEUES_LEVEL:
+        raise InvalidRequest(
+            f"{features} need feature level {RETRYING_QUEUES_LEVEL}, the cluster is at {level}; "
+            f"run 'kvorum cluster level {RETRYING_QUEUES_LEVEL}'"
+        )
+
+
+def _is_cancellation(error: BaseException) -> bool:
+    """Return whether `error` stops a worker for a reason that is unrelated to its job."""
+    if isinstance(error, SystemExit):  # from a handler of SIGTERM, or from the job itself
+        return is_from_signal_handler(error)
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_cancellation, error.exceptions))
+    return isinstance(error, (CancelledError, GeneratorExit, KeyboardInterrupt))
+
+
+def _text_of(error: BaseException) -> bytes:
+    text = "".join(format_exception_only(error)).strip()
+    return text.encode(errors="backslashreplace")[:ERROR_BYTES_MAX]

@@ -1,0 +1,113 @@
+"""The keys in which a queue stores its jobs, and the changes between the states of a job.
+
+Key                   Meaning
+line/consumer/<id>    A consumer is waiting for a job.
+line/held/<job>       A consumer is working on the job.
+line/job/<job>        The job is waiting or running.
+line_delayed/<job>    The job is delayed. Stores its due time and its last error.
+later/<due>/<job>     Orders the delayed jobs by their due time.
+failed/<job>          The job has used its deliveries. Stores its last error.
+payload/<job>         Stores the job's value.
+deliveries/<job>      Stores the number of times the job was claimed.
+
+Every take reads the keys under `line/`, so delayed and failed jobs are outside it. The first two
+kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
+
+A job in the line has no other keys than in release 0.5, so a consumer of that release can finish
+it. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
+"""
+
+from collections.abc import Iterable
+
+from kvorum._operations import Delete, Operation, Put, RecipeKey, prefix_end
+from kvorum_proto import command_pb2 as wire
+
+DIGITS = 16
+
+
+def digits_of(number: int) -> bytes:
+    """Return an id or a due time as it appears in keys."""
+    return b"%016x" % number
+
+
+class Keys:
+    """The key prefixes of one queue."""
+
+    def __init__(self, prefix: RecipeKey) -> None:
+        self.lines = prefix + b"line/"
+        self.consumer = self.lines + b"consumer/"
+        self.held = self.lines + b"held/"
+        self.job = self.lines + b"job/"
+        self.delayed = prefix + b"line_delayed/"
+        self.later = prefix + b"later/"
+        self.failed = prefix + b"failed/"
+        self.payload = prefix + b"payload/"
+        self.deliveries = prefix + b"deliveries/"
+
+    @property
+    def unfinished(self) -> tuple[RecipeKey, RecipeKey]:
+        """The range with one key for each waiting, running or delayed job."""
+        return self.job, RecipeKey(prefix_end(self.delayed))
+
+    def appends(self, value: bytes, due_ms: int | None) -> list[wire.Put]:
+        """Return the sequential puts that add a job, the payload first."""
+        entries: list[tuple[bytes, bytes]] = [(self.payload, value)]
+        if due_ms is None:
+            entries.append((self.job, b""))
+        else:
+            due = digits_of(due_ms)
+            entries += [(self.delayed, due), (self.later + due + b"/", b"")]
+        return [wire.Put(key=prefix, value=stored, sequential=True) for prefix, stored in entries]
+
+    def later_key(self, job: bytes, due: bytes) -> RecipeKey:
+        return self.later + due + b"/" + job
+
+    def delay(self, job: bytes, due_ms: int, error: bytes) -> list[Operation]:
+        """Return the operations that move `job` from the line to the delayed jobs."""
+        due = digits_of(due_ms)
+        return [
+            Delete(self.job + job),
+            Put(self.delayed + job, due + error),
+            Put(self.later_key(job, due), b""),
+        ]
+
+    def promote(self, job: bytes, due: bytes) -> list[Operation]:
+        """Return the operations that move the delayed `job` to the line."""
+        return [
+            Delete(self.later_key(job, due)),
+            Delete(self.delayed + job),
+            Put(self.job + job, b""),
+        ]
+
+    def fail(self, job: bytes, error: bytes) -> list[Operation]:
+        """Return the operations that move `job` from the line to the failed jobs."""
+        return [Delete(self.job + job), Put(self.failed + job, error)]
+
+    def revive(self, job: bytes) -> list[Operation]:
+        """Return the operations that move the failed `job` to the line, with no deliveries."""
+        return [Delete(self.failed + job), Delete(self.deliveries + job), Put(self.job + job, b"")]
+
+    def of_running(self, job: bytes) -> tuple[RecipeKey, ...]:
+        """Return the keys of a running job, in the order in which to delete them."""
+        # The claim is deleted last, so that watching consumers never see the job as free.
+        return self.job + job, self.payload + job, self.deliveries + job, self.held + job
+
+
+def match(lines: Iterable[bytes], consumer: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Return the free jobs that are left for `consumer`, and the consumers ahead of it.
+
+    >>> lines = b"consumer/3 consumer/5 consumer/7 held/1 job/1 job/2 job/4".split()
+    >>> match(lines, b"consumer/5"), match(lines, b"consumer/7")
+    (([b'4'], [b'consumer/3']), ([], [b'consumer/3', b'consumer/5']))
+    """
+    ahead, held, jobs = [], set(), []
+    for key in sorted(lines):
+        kind, _, token = key.rpartition(b"/")
+        if kind.endswith(b"consumer"):
+            if key < consumer:
+                ahead.append(key)
+        elif kind.endswith(b"held"):
+            held.add(token)
+        elif token not in held:
+            jobs.append(token)
+    return jobs[len(ahead) :], ahead

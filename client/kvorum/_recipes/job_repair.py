@@ -1,0 +1,248 @@
+"""List, remove and retry the jobs of a queue.
+
+Each change is one conditional txn for one job, so it is safe beside producers and consumers.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from typing import Literal, TypeAlias, get_args
+
+from kvorum._errors import InvalidRequest
+from kvorum._io.caller import first_error
+from kvorum._operations import Compare, Delete, Field, Get, RecipeKey, prefix_end
+from kvorum._recipes.client import RecipeClient
+from kvorum._recipes.job_keys import DIGITS, Keys
+from kvorum._types import Duration, Item
+
+JobState: TypeAlias = Literal["waiting", "running", "delayed", "failed"]
+
+LISTED_PAGE_JOBS = 32
+"""The jobs whose values a listing reads together. Each value may have 1.5 MiB."""
+CHANGED_PAGE_JOBS = 256
+
+
+@dataclass(frozen=True, slots=True)
+class JobInfo:
+    """A job that is in a queue.
+
+    Returned by `Queue.jobs`; users do not construct it.
+
+    Attributes:
+        id: The id that `Queue.put` returned.
+        state: "waiting", "running", "delayed" or "failed".
+        value: The job's payload.
+        deliveries: The number of deliveries so far.
+        error: The last error of a delayed or failed job, or None.
+        due: When a delayed job is due, in Unix seconds, or None.
+        lease: The lease of a running job's consumer, or 0.
+    """
+
+    id: int
+    state: JobState
+    value: bytes
+    deliveries: int
+    error: str | None
+    due: float | None
+    lease: int
+
+
+@dataclass(frozen=True, slots=True)
+class QueueCounts:
+    """The number of a queue's jobs in each state.
+
+    Returned by `Queue.counts`; users do not construct it.
+
+    Attributes:
+        waiting: The jobs that a consumer can take now.
+        running: The jobs that consumers hold.
+        delayed: The jobs that wait for their due time, or for a consumer to notice it.
+        failed: The jobs that have used their deliveries.
+        consumers: The consumers that are waiting for a job.
+    """
+
+    waiting: int
+    running: int
+    delayed: int
+    failed: int
+    consumers: int
+
+
+def check_state(state: JobState | None) -> None:
+    if state is not None and state not in get_args(JobState):
+        raise InvalidRequest(
+            f"state is {state!r}; it must be 'waiting', 'running', 'delayed', 'failed' or None"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Repair:
+    """The operations of one call on a queue, with the call's options."""
+
+    client: RecipeClient
+    keys: Keys
+    timeout: Duration | None
+    max_staleness: Duration | None = None
+
+    async def counts(self) -> QueueCounts:
+        keys = self.keys
+        counts = []
+        for prefix in (keys.job, keys.held, keys.delayed, keys.failed, keys.consumer):
+            count = self.client.count(
+                prefix=prefix, max_staleness=self.max_staleness, timeout=self.timeout
+            )
+            counts.append(await count)
+        in_line, running, delayed, failed, consumers = counts
+        return QueueCounts(max(0, in_line - running), running, delayed, failed, consumers)
+
+    async def pages(self, state: JobState | None, limit: int) -> AsyncIterator[Iterable[JobInfo]]:
+        """Yield up to `limit` jobs in `state`, ordered by id. A `limit` of 0 yields all."""
+        listed = 0
+        async for jobs in self._ids(state, min(limit or LISTED_PAGE_JOBS, LISTED_PAGE_JOBS)):
+            page = [job for job in await self._describe(jobs) if state in (None, job.state)]
+            if limit and listed + len(page) >= limit:
+                yield page[: limit - listed]
+                return
+            listed += len(page)
+            yield page
+
+    async def _ids(self, state: JobState | None, page_size: int) -> AsyncIterator[list[bytes]]:
+        """Yield pages of ids that include the jobs in `state`, but no job that is added later.
+
+        Each page is a new read, so a slow caller cannot run into a compaction.
+        """
+        keys = self.keys
+        prefix = {
+            None: keys.payload,
+            "waiting": keys.job,
+            "running": keys.held,
+            "delayed": keys.delayed,
+            "failed": keys.failed,
+        }[state]
+        newest = await self._scan(prefix, RecipeKey(prefix_end(prefix)), 1, reverse=True)
+        if not newest:
+            return
+        start, end = prefix, prefix + newest[0] + b"\x00"
+        while jobs := await self._scan(start, end, page_size):
+            yield jobs
+            if jobs[-1] == newest[0]:
+                return
+            start = prefix + jobs[-1] + b"\x00"
+
+    async def _scan(
+        self, start: RecipeKey, end: RecipeKey, limit: int, *, reverse: bool = False
+    ) -> list[bytes]:
+        items = self.client.scan(
+            start,
+            end,
+            limit=limit,
+            reverse=reverse,
+            keys_only=True,
+            max_staleness=self.max_staleness,
+            timeout=self.timeout,
+        )
+        return [item.key[-DIGITS:] async for item in items]
+
+    async def _describe(self, jobs: list[bytes]) -> list[JobInfo]:
+        keys = self.keys
+        prefixes = keys.payload, keys.deliveries, keys.held, keys.delayed, keys.failed
+        items = await self.client.get_many(
+            [prefix + job for job in jobs for prefix in prefixes],
+            max_staleness=self.max_staleness,
+            timeout=self.timeout,
+        )
+        described = []
+        for job in jobs:
+            payload, counter, claim, delayed, failed = (items[prefix + job] for prefix in prefixes)
+            if payload is None:  # it has been finished meanwhile
+                continue
+            state: JobState = "waiting"
+            error, due, lease = b"", None, 0
+            if failed is not None:
+                state, error = "failed", failed.value
+            elif delayed is not None:
+                state, error = "delayed", delayed.value[DIGITS:]
+                due = int(delayed.value[:DIGITS], 16) / 1000
+            elif claim is not None:
+                state, lease = "running", claim.lease
+            deliveries = 0 if counter is None else int(counter.value)
+            text = error.decode(errors="replace") or None
+            described.append(
+                JobInfo(int(job, 16), state, payload.value, deliveries, text, due, lease)
+            )
+        return described
+
+    async def remove(self, job: bytes, state: JobState | None = None) -> bool:
+        """Delete `job` if it is in `state`. Return whether it was."""
+        keys = self.keys
+        deletes = [Delete(key) for key in (*keys.of_running(job), keys.failed + job)]
+        is_in_state = self._conditions(job, state)
+        # Only the stored due time leads to the key under `later/`, so first assume there is none.
+        delayed: Item | None = None
+        while True:
+            revision = 0 if delayed is None else delayed.mod_revision
+            then = list(deletes)
+            if delayed is not None:
+                then += [Delete(keys.delayed + job), Delete(self._later_key(job, delayed))]
+            result = await self.client.txn(
+                when=[*is_in_state, Field("mod_revision", keys.delayed + job) == revision],
+                then=then,
+                otherwise=[Get(keys.delayed + job)],
+                timeout=self.timeout,
+            )
+            if result.succeeded:
+                return True
+            (found,) = result.results
+            delayed = found if isinstance(found, Item) else None
+            if revision == (0 if delayed is None else delayed.mod_revision):
+                return False
+
+    def _conditions(self, job: bytes, state: JobState | None) -> list[Compare]:
+        def exists(prefix: RecipeKey) -> Compare:
+            return Field("version", prefix + job) > 0
+
+        keys = self.keys
+        match state:
+            case None:
+                return [exists(keys.payload)]
+            case "waiting":
+                return [exists(keys.job), Field("version", keys.held + job) == 0]
+            case "running":
+                return [exists(keys.held)]
+            case "delayed":
+                return [exists(keys.delayed)]
+            case "failed":
+                return [exists(keys.failed)]
+
+    def _later_key(self, job: bytes, delayed: Item) -> RecipeKey:
+        return self.keys.later_key(job, delayed.value[:DIGITS])
+
+    async def revive(self, job: bytes) -> bool:
+        """Move `job` to the line if it has failed. Return whether it had."""
+        when, then = self._conditions(job, "failed"), self.keys.revive(job)
+        return (await self.client.txn(when=when, then=then, timeout=self.timeout)).succeeded
+
+    async def hasten(self, job: bytes) -> bool:
+        """Move `job` to the line if it is delayed. Return whether it was."""
+        key = self.keys.delayed + job
+        delayed = await self.client.get(key, timeout=self.timeout)
+        if delayed is None:
+            return False
+        result = await self.client.txn(
+            when=[Field("mod_revision", key) == delayed.mod_revision],
+            then=self.keys.promote(job, delayed.value[:DIGITS]),
+            timeout=self.timeout,
+        )
+        return result.succeeded
+
+    async def change_all(
+        self, state: JobState | None, change: Callable[[bytes], Awaitable[bool]]
+    ) -> int:
+        """Call `change` for each job in `state`, and return how often it returned True."""
+        changed = 0
+        async for jobs in self._ids(state, CHANGED_PAGE_JOBS):
+            outcomes = await asyncio.gather(*map(change, jobs), return_exceptions=True)
+            if errors := [error for error in outcomes if isinstance(error, BaseException)]:
+                raise first_error(errors)
+            changed += outcomes.count(True)
+        return changed

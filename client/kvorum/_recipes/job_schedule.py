@@ -1,0 +1,190 @@
+"""Move delayed jobs into the line of their queue when they are due.
+
+Consumers do this, so the cluster needs no scheduler. A take first checks for due jobs, unless its
+client has just done so. While takes are waiting, one task of their client sleeps until the earliest
+due time. A move is a conditional txn, so competing clients move a job only once.
+
+Due times are on the wall clock of the partition's leader, which all clients share. Unlike log time,
+it also applies in a restored cluster. A wrong clock only makes jobs early or late.
+"""
+
+import asyncio
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context
+
+from kvorum._core.results import RANGE, TIME, TXN
+from kvorum._errors import KvorumError, LimitExceeded
+from kvorum._io.loop_lock import LoopLock
+from kvorum._operations import Field, Txn, prefix_end, write_txn
+from kvorum._recipes.client import RecipeClient
+from kvorum._recipes.job_keys import DIGITS, Keys
+from kvorum._recipes.mirror import until_put
+from kvorum._types import Duration, ScanResult
+from kvorum_proto.command_pb2 import CommandBatch, Query
+
+CHECK_SECONDS = 0.2
+"""The shortest time between two checks of one client, and so the delay that a job may add."""
+SLEEP_SECONDS_MAX = 30.0
+"""The longest sleep until a due time, because the leader's clock may be corrected meanwhile."""
+ERROR_PAUSE_SECONDS = 1.0
+FIRST_READ_SHARE = 0.1
+"""The share of the client's timeout after which a take skips a request that it can do without."""
+MOVES_MAX = 32
+"""The number of jobs in one txn. It stays below the default `transaction_operations_max`."""
+SCHEDULES_MAX = 1024
+"""The number of queues above which a client forgets those that it is not waiting for."""
+
+
+class Schedule:
+    """One client's view of the delayed jobs of one queue."""
+
+    def __init__(self, client: RecipeClient, keys: Keys) -> None:
+        self._client = client
+        self._keys = keys
+        self._checking = LoopLock()
+        self._checked_at = -math.inf
+        self._moves_max = MOVES_MAX
+        self._waiters = 0
+        self._task: asyncio.Task[None] | None = None
+        self._revision = 0
+        """The revision of the latest check; 0 if it failed."""
+        self._earliest: bytes | None = None
+        """The key of the earliest job that was not due at the latest check."""
+        self._due_at = math.inf
+        """When that job is due, on the client's clock."""
+
+    @staticmethod
+    def of(client: RecipeClient, keys: Keys) -> "Schedule":
+        """Return the schedule that all `Queue` objects of `client` with these `keys` share."""
+        schedules = client.schedules
+        if keys.later not in schedules:
+            if len(schedules) >= SCHEDULES_MAX:
+                for idle in [prefix for prefix in schedules if not schedules[prefix]._waiters]:
+                    del schedules[idle]
+            schedules[keys.later] = Schedule(client, keys)
+        return schedules[keys.later]
+
+    def invalidate(self) -> None:
+        """Make the next take check, because this client has delayed a job."""
+        self._checked_at = -math.inf
+
+    def _now(self) -> float:
+        return self._client.leases.now()
+
+    def _seconds_until_check(self) -> float:
+        return min(self._checked_at + CHECK_SECONDS, self._due_at) - self._now()
+
+    async def check(self) -> None:
+        """Move the jobs that are due, unless a check has just ended. Errors are ignored."""
+        if self._seconds_until_check() > 0:
+            return
+        async with self._checking.current():
+            if self._seconds_until_check() > 0:
+                return
+            try:
+                await self._move_due_jobs()
+            except KvorumError:  # the jobs in the line must not depend on this
+                self._revision, self._due_at = 0, math.inf
+            self._checked_at = self._now()
+
+    async def _move_due_jobs(self) -> None:
+        caller = self._client.caller
+        seconds = FIRST_READ_SHARE * caller.seconds(None)
+        page = await self._read(seconds)
+        scheduled = [item.key for item in page.items]
+        due: list[bytes] = []
+        earliest, due_at = None, math.inf
+        if scheduled:
+            now_ms = await leader_time_ms(self._client, self._keys, seconds)
+            for key in scheduled:
+                remaining_ms = int(key[-2 * DIGITS - 1 : -DIGITS - 1], 16) - now_ms
+                if remaining_ms > 0:
+                    earliest, due_at = key, self._now() + remaining_ms / 1000
+                    break
+                due.append(key)
+        if due and not (await self._move(due, seconds) and earliest):
+            due_at = self._now()  # more jobs may be due
+        elif due:  # let the jobs of a dense schedule accumulate
+            due_at = max(due_at, self._now() + CHECK_SECONDS)
+        self._revision, self._earliest, self._due_at = page.revision, earliest, due_at
+
+    async def _read(self, seconds: float) -> ScanResult:
+        caller, later = self._client.caller, self._keys.later
+        query = Query()
+        query.range.key, query.range.range_end = later, prefix_end(later)
+        query.range.limit = self._moves_max
+        query.range.ignores_locks = True
+        route = caller.route(await caller.table("scan", seconds), later)
+        return await caller.query(route, query, RANGE, seconds)
+
+    async def _move(self, due: list[bytes], seconds: float) -> bool:
+        """Move the jobs with the keys `due`. Return False if none was moved."""
+        keys = self._keys
+        exist = [Field("version", keys.later + key.removeprefix(keys.later)) == 1 for key in due]
+        moves = []
+        for key in due:
+            due_time, _, job = key.removeprefix(keys.later).partition(b"/")
+            moves += keys.promote(job, due_time)
+        batch = CommandBatch()
+        write_txn(batch.submissions.add().txn, Txn(when=exist, then=moves))
+        try:
+            response = await self._client.caller.command_on(keys.job, batch, TXN, seconds)
+        except LimitExceeded:
+            if len(due) == 1:
+                raise
+            self._moves_max = len(due) // 2
+            return False
+        return response.succeeded
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Move jobs when they become due, for as long as the calling take waits."""
+        if self._task is None or self._task.done():
+            # The task serves all takes, so it must not keep the context of one.
+            self._task = asyncio.create_task(self._follow(), context=Context())
+        self._waiters += 1
+        try:
+            yield
+        finally:
+            self._waiters -= 1
+            if not self._waiters:
+                task, self._task = self._task, None
+                if task is not None:
+                    task.cancel()
+
+    async def _follow(self) -> None:
+        while True:
+            # Most waits are short, and end here without the cost of a second watch.
+            await asyncio.sleep(self._seconds_until_check())
+            await self.check()
+            try:
+                if self._revision:
+                    await self._until_next_job()
+                    continue
+            except KvorumError:  # for example, the user has too many watches
+                pass
+            await asyncio.sleep(ERROR_PAUSE_SECONDS)
+
+    async def _until_next_job(self) -> None:
+        """Wait until the earliest job is due, or an earlier one is added."""
+        later = self._keys.later
+        seconds = None
+        if self._due_at < math.inf:
+            seconds = min(self._due_at - self._now(), SLEEP_SECONDS_MAX)
+            if seconds <= CHECK_SECONDS:
+                return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                end = self._earliest or prefix_end(later)
+                await until_put(self._client, later, end, self._revision)
+
+
+async def leader_time_ms(client: RecipeClient, keys: Keys, timeout: Duration | None) -> int:
+    """Return the Unix time on the leader of the queue's partition, in milliseconds."""
+    caller = client.caller
+    query = Query()
+    query.time.key = keys.later
+    route = caller.route(await caller.table("time", timeout), keys.later)
+    return (await caller.query(route, query, TIME, timeout)).now_us // 1000

@@ -1,0 +1,78 @@
+"""The timeout of a take.
+
+Like `wait_timeout`, it starts only when the take has to wait. It differs in two ways:
+
+- It never interrupts a claim, because that would count a delivery that did not happen.
+- Consumers read without waiting for transactions, so they may not see a job whose transaction has
+  already committed. The timer therefore confirms that there is no job before it expires.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+from kvorum._errors import DeadlineExceeded, KvorumError
+from kvorum._recipes.contender import PAUSE_SECONDS
+from kvorum._recipes.wait_timeout import timed_out
+
+
+class TakeTimer:
+    """Cancels a take that has waited for `seconds`; None waits forever."""
+
+    def __init__(self, seconds: float | None, grace_seconds: float) -> None:
+        self._seconds = seconds
+        self._grace_seconds = grace_seconds
+        self._limit = asyncio.timeout(None)
+        self._alarm: asyncio.TimerHandle | None = None
+        self._expiry: asyncio.Task[None] | None = None
+        self._is_paused = False
+        self.expects_job: Callable[[], Awaitable[bool]] | None = None
+        """Returns whether the waiting consumer may get a job that is already in the queue."""
+
+    @asynccontextmanager
+    async def running(self, message: str) -> AsyncIterator[None]:
+        """Enclose the take, and raise `DeadlineExceeded` with `message` if the timer expires."""
+        try:
+            async with self._limit:
+                yield
+        except TimeoutError:
+            if self._seconds is None or not self._limit.expired():
+                raise
+            raise timed_out(DeadlineExceeded, message, self._seconds) from None
+        finally:
+            for pending in (self._alarm, self._expiry):
+                if pending is not None:
+                    pending.cancel()
+
+    def begin(self) -> None:
+        """Start the timer, because the take has to wait. Later calls do not restart it."""
+        self.resume()
+        if self._seconds is not None and self._alarm is None:
+            self._alarm = asyncio.get_running_loop().call_later(self._seconds, self._ring)
+
+    def pause(self) -> None:
+        """Prevent the expiry until `resume`, because a claim is about to be sent."""
+        self._is_paused = True
+        self._limit.reschedule(None)
+
+    def resume(self) -> None:
+        self._is_paused = False
+
+    def _ring(self) -> None:
+        self._expiry = asyncio.create_task(self._expire())
+
+    async def _expire(self) -> None:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._grace_seconds
+        while not self._limit.expired():
+            is_expected = loop.time() < deadline and await self._is_job_expected()
+            if not (is_expected or self._is_paused):
+                # This takes effect in the next iteration of the loop, unless `pause` comes first.
+                self._limit.reschedule(loop.time())
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    async def _is_job_expected(self) -> bool:
+        try:
+            return self.expects_job is not None and await self.expects_job()
+        except KvorumError:  # an outage must not extend the timeout
+            return False

@@ -1,0 +1,54 @@
+"""The sequential puts with which a transaction appends jobs to queues."""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+
+from kvorum._core.results import RECOVERED
+from kvorum._errors import KvorumError
+from kvorum._io.caller import Caller
+from kvorum._kv.new_jobs import AnyQueue, NewJob
+from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId, TransactionPart
+from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
+
+
+async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> list[Put]:
+    """Return the puts that add `jobs`. Their delays start now."""
+    may_share = caller.dispatcher.directory.level >= RETRYING_QUEUES_LEVEL
+    times: dict[AnyQueue, int] = {}
+    puts = []
+    for queue, value, delay_ms in jobs:
+        if delay_ms and queue not in times:
+            times[queue] = await queue._now_ms(timeout)
+        payload, *others = queue._appends(value, times[queue] + delay_ms if delay_ms else None)
+        # Delayed and waiting jobs have different prefixes, so counting by prefix would give the
+        # keys of one job different suffixes.
+        for put in others:
+            put.shares_suffix = may_share or bool(delay_ms)
+        puts += [payload, *others]
+    return puts
+
+
+async def until_appended(
+    caller: Caller, identity: TransactionId, parts: Mapping[int, TransactionPart], deadline: float
+) -> None:
+    """Wait until the groups with shared appends have applied a committed transaction.
+
+    Otherwise, the application's next job could overtake those of the transaction. Errors are
+    ignored, because the transaction has committed.
+    """
+    loop = asyncio.get_running_loop()
+    for group, part in parts.items():
+        is_pending = part.shares_appends and group != identity.primary
+        attempts = 0
+        with suppress(KvorumError):
+            while is_pending and (seconds := deadline - loop.time()) > 0:
+                if attempts:
+                    await caller.back_off(attempts, seconds)
+                attempts += 1
+                batch = CommandBatch()
+                batch.submissions.add().recover.transaction.CopyFrom(identity)
+                call = caller.start_idempotent(
+                    caller.dispatcher.route(group), batch, RECOVERED, seconds
+                )
+                is_pending = await caller.finish(call) == PENDING
