@@ -3,6 +3,7 @@
     python -m bench [etcd]         etcd's Go client and kube-apiserver, relative to etcd
     python -m bench client         the Python client, relative to etcd with aetcd
     python -m bench recipes        blocking clients in processes, relative to ZooKeeper with kazoo
+    python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
     python -m bench scaling        the estimated capacity of nine nodes, relative to three
     python -m bench transactions   transactions on 1, 2 and 4 partitions, relative to puts
     python -m bench options        TLS, the gRPC transport, partitions, Multi-Paxos, write quorums
@@ -33,6 +34,7 @@ from bench import (
     history,
     large,
     library,
+    queues,
     ratios,
     recipes,
     report,
@@ -49,6 +51,7 @@ ROWS = {
     "etcd": etcd_api.ROWS,
     "client": library.CLIENT_ROWS,
     "recipes": recipes.ROWS,
+    "queues": queues.ROWS,
     "options": library.OPTION_ROWS,
     "revisions": library.CLIENT_ROWS,
     "availability": availability.ROWS,
@@ -127,6 +130,8 @@ async def _compare(options: argparse.Namespace, directory: Path) -> list[ratios.
             comparisons = await library.against_etcd(*common, options.etcd, _log)
         case "recipes":
             comparisons = await recipes.measure(*common, _log)
+        case "queues":
+            comparisons = await queues.measure(*common, options.baseline, _log)
         case "options":
             comparisons = await library.against_defaults(*common, _log)
         case _:
@@ -182,7 +187,7 @@ def _parser() -> argparse.ArgumentParser:
         "--baseline",
         type=_baseline,
         metavar="DIR",
-        help="installed packages, for revisions and storage",
+        help="installed packages, for revisions, queues and storage",
     )
     add("--keys", type=int, default=KEY_COUNT, help=f"number of keys (default: {KEY_COUNT:,})")
     add("--clients", type=int, help="for availability: clients (default: depends on the row)")

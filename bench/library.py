@@ -63,17 +63,23 @@ async def against_revision(
     """Compare this revision with the server and client library in the directory `baseline`."""
     compiled = any(baseline.glob("kvorum_server/*/*.so"))
     log(f"baseline: {baseline}, {'compiled' if compiled else 'interpreted'}")
-    # The load generator is part of kvorum_cli, and must be the current one for both revisions.
-    packages = _new(directory / "packages")
-    for entry in baseline.iterdir():
-        if entry.name != "kvorum_cli":
-            (packages / entry.name).symlink_to(entry)
+    packages = baseline_packages(baseline, directory)
     systems = [
         KvorumSystem(Cluster(_new(directory / "current"))),
         KvorumSystem(Cluster(_new(directory / "baseline")), packages),
     ]
     async with _filled(systems, settings) as testbed:
         return await _compare(testbed, "baseline", rows, settings, log)
+
+
+def baseline_packages(baseline: Path, directory: Path) -> Path:
+    """Return a new folder in `directory` with the server and client library of `baseline`."""
+    # The load generator is part of kvorum_cli, and must be the current one for both revisions.
+    packages = _new(directory / "packages")
+    for entry in baseline.iterdir():
+        if entry.name != "kvorum_cli":
+            (packages / entry.name).symlink_to(entry)
+    return packages
 
 
 async def against_defaults(

@@ -121,7 +121,7 @@ OVERDUE_KEYS_LEVEL: Final = 8
 """A request that names a key whose TTL has passed expires that key first."""
 RANGE_DELETE_IDS_LEVEL: Final = 8
 """The history records which steps belong to one range delete."""
-SHORT_STEPS_LEVEL: Final = 8
-"""Raised limits do not extend a step beyond ``STEP_KEYS_MAX`` and ``STEP_ITEMS_MAX``."""
 RETRYING_QUEUES_LEVEL: Final = 8
 """Jobs can be delayed or failed, and prepared transactions can share the end of a queue."""
+SHORT_STEPS_LEVEL: Final = 8
+"""Raised limits do not extend a step beyond ``STEP_KEYS_MAX`` and ``STEP_ITEMS_MAX``."""

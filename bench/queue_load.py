@@ -1,0 +1,59 @@
+"""One round of a queue workload: ``python -m bench.queue_load ENDPOINTS JOB QUEUE [TARGET]``.
+
+JOB is a `Job` as JSON. Each worker adds a job to QUEUE and takes one. With TARGET, it forwards that
+job in a transaction, and then finishes a job of TARGET in a second one. Only the API of release 0.5
+is used, so that it can be the baseline.
+"""
+
+import contextlib
+import sys
+from functools import partial
+from itertools import repeat
+
+import uvloop
+
+from bench.load import Costs, Job, Measurement, measurement_of
+from kvorum import AsyncClient, Queue
+from kvorum_cli.commands.closed_loop import Samples, run_workers
+
+CLIENTS = 4
+TIMEOUT_SECONDS = 60
+
+
+async def _plain(queue: Queue) -> None:
+    await queue.put("job")
+    async with queue.take():
+        pass
+
+
+async def _pipeline(kv: AsyncClient, source: Queue, target: Queue) -> None:
+    await source.put("job")
+    async with source.take() as job, kv.transaction() as t:
+        t.finish(job)
+        t.increment(f"forwarded/{job.id}")
+        t.enqueue(target, job.value)
+    async with target.take() as job, kv.transaction() as t:
+        t.finish(job)
+        t.increment(f"done/{job.id}")
+
+
+async def _measure(endpoints: str, job: Job, names: list[str]) -> Measurement:
+    async with contextlib.AsyncExitStack() as stack:
+        calls = []
+        for _ in range(CLIENTS):
+            kv = await stack.enter_async_context(AsyncClient(endpoints, timeout=TIMEOUT_SECONDS))
+            source, *targets = (kv.queue(name, ttl=TIMEOUT_SECONDS) for name in names)
+            calls.append(
+                partial(_pipeline, kv, source, *targets) if targets else partial(_plain, source)
+            )
+        workers = [repeat(calls[number % CLIENTS]) for number in range(job.in_flight)]
+        await run_workers(workers, job.warm_up_seconds, (), Samples())
+        samples = Samples()
+        before = Costs.until_now(job.servers)
+        await run_workers(workers, job.seconds, (), samples)
+        return measurement_of(samples, Costs.until_now(job.servers) - before)
+
+
+if __name__ == "__main__":
+    measurement = uvloop.run(_measure(sys.argv[1], Job.of(sys.argv[2]), sys.argv[3:]))
+    sys.stdout.buffer.write(measurement.line())

@@ -1,0 +1,109 @@
+"""Measure jobs relative to another revision, behind a backlog, and in a pipeline of two queues."""
+
+import asyncio
+import contextlib
+import os
+import sys
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+from bench import ratios
+from bench.library import baseline_packages
+from bench.load import Measurement
+from bench.ratios import Comparison, Row, Run, Settings
+from bench.systems import ROOT, KvorumSystem
+from kvorum import AsyncClient, Queue
+from kvorum._recipes.job_keys import digits_of
+from tests.kit.cluster import Cluster, python_path
+
+ROWS = (
+    Row("job-1", "plain", 1, "baseline"),
+    Row("job-8", "plain", 8, "baseline"),
+    Row("backlog-1", "plain", 1, "empty queue"),
+    Row("backlog-8", "plain", 8, "empty queue"),
+    Row("pipeline-32", "pipeline", 32, "one partition"),
+)
+TIMEOUT_SECONDS = 120
+FAILED_PER_TXN = 60
+
+
+async def measure(
+    directory: Path,
+    rows: Sequence[Row],
+    settings: Settings,
+    baseline: Path | None,
+    log: Callable[[str], None],
+) -> list[Comparison]:
+    """Run `rows`. The backlog has `settings.keys` delayed jobs, and as many failed ones."""
+    comparisons = []
+    async with contextlib.AsyncExitStack() as stack:
+        system = await stack.enter_async_context(_started(directory / "current", None))
+        kv = await stack.enter_async_context(system.cluster.client(timeout=TIMEOUT_SECONDS))
+        old = None
+        if baseline is not None:
+            packages = baseline_packages(baseline, directory)
+            old = await stack.enter_async_context(_started(directory / "baseline", packages))
+        for row in rows:
+            run = partial(_run, settings, row)
+            sides: tuple[Run, Run]
+            if row.setup == "baseline":
+                if old is None:
+                    log(f"skipping {row.name}: it needs --baseline")
+                    continue
+                sides = partial(run, system, "plain"), partial(run, old, "plain")
+            elif row.setup == "empty queue":
+                await _fill(kv, kv.queue("{a}backlog"), settings.keys)
+                sides = partial(run, system, "{a}backlog"), partial(run, system, "{a}empty")
+            else:
+                far = await _in_other_partition(kv, "{b}")
+                sides = partial(run, system, "{b}1", far), partial(run, system, "{b}2", "{b}3")
+            result = await ratios.compare(row.name, sides[0], row.setup, sides[1], settings.rounds)
+            log(ratios.row(result))
+            comparisons.append(result)
+    return comparisons
+
+
+@contextlib.asynccontextmanager
+async def _started(directory: Path, modules: Path | None) -> AsyncIterator[KvorumSystem]:
+    directory.mkdir()
+    system = KvorumSystem(Cluster(directory, options=("--partitions", "4")), modules)
+    try:
+        await system.start()
+        yield system
+    finally:
+        system.end()
+
+
+async def _run(settings: Settings, row: Row, system: KvorumSystem, *queues: str) -> Measurement:
+    job = settings.job(row, system.processes).line().decode()
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "bench.queue_load", system.cluster.endpoints, job, *queues),
+        stdout=asyncio.subprocess.PIPE,
+        cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": python_path(system.modules)},
+    )
+    line, _ = await process.communicate()
+    assert line, "the client exited; see its error above"
+    return Measurement.of(line)
+
+
+async def _fill(kv: AsyncClient, queue: Queue, jobs: int) -> None:
+    """Give `queue` as many delayed and as many failed `jobs`, unless it has them."""
+    if await queue.size():
+        return
+    await queue.put_many(["delayed"] * jobs, delay=86_400)
+    ids = await queue.put_many(["failed"] * jobs)
+    # Delivering each job would take minutes, so they are moved as a failing consumer moves them.
+    for first in range(0, jobs, FAILED_PER_TXN):
+        batch = map(digits_of, ids[first : first + FAILED_PER_TXN])
+        await kv.txn(then=[change for job in batch for change in queue._keys.fail(job, b"error")])
+
+
+async def _in_other_partition(kv: AsyncClient, tag: str) -> str:
+    home = (await kv.partition_of(tag)).group
+    names = (f"{{{number}}}" for number in count())
+    while (await kv.partition_of(name := next(names))).group == home:
+        pass
+    return name
