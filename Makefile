@@ -236,6 +236,11 @@ etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clien
 compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simulator tests on the compiled core
 	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" $(CORE_TESTS) $(ARGS)
 
+.PHONY: uncompiled
+uncompiled: $(INSTALLED) ## Run the tests of 'make test-medium' that 'make compiled' omits
+	@$(MAKE) --no-print-directory test-medium ARGS="$(addprefix --ignore=,$(CORE_TESTS)) $(ARGS)"
+	@$(PYTEST) --numprocesses auto -m interpreted $$(grep -rl --include='*.py' mark.interpreted $(CORE_TESTS)) $(ARGS)
+
 .PHONY: oldest
 oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows
 	@$(OLDEST_VENV)/bin/pytest --override-ini pythonpath=. tests/integration/cli/test_cli.py \
