@@ -6,7 +6,9 @@ from dataclasses import replace
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.levels import OVERDUE_KEYS_LEVEL
 from kvorum_server.config import Config
+from kvorum_server.kv.commands.overdue import OverdueKeys
 from kvorum_server.types import Entry, EntryKind
 from tests.simulator.checks.checkers import Violation
 from tests.simulator.checks.lease_clock import ExpiredLease, check_lease_durations
@@ -154,6 +156,16 @@ def test_a_private_lease_keeps_its_name_when_its_key_is_incremented_in_the_same_
     (expire,) = log((100, [1 << 10]))
     replayed = replay_entries([both, replace(expire, index=2)])
     assert replayed.model.items == ()
+
+
+def test_write_that_keeps_an_overdue_key_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    steps = log((0, Put(b"a", b"7", ttl_ms=100)), (100, Increment(b"a", 1)))
+    entries = [replace(entry, level=OVERDUE_KEYS_LEVEL) for entry in steps]
+    replayed = replay_entries(entries)
+    assert [expired.lease for expired in replayed.clock.expired_leases] == [b"a"]
+    monkeypatch.setattr(OverdueKeys, "expire", lambda self, command: 0)
+    with pytest.raises(Violation, match="value=8"):
+        replay_entries(entries)
 
 
 def test_expiry_of_renewed_lease_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
