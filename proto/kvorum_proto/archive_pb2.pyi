@@ -61,7 +61,7 @@ class ArchivePeriod(_message.Message):
     def __init__(self, start_us: _Optional[int] = ..., end_us: _Optional[int] = ...) -> None: ...
 
 class SegmentHeader(_message.Message):
-    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max", "gap_times", "is_gap_measured")
+    __slots__ = ("cluster_id", "number", "previous", "since_us", "time_us", "clock_offset_us", "run_start", "groups", "base", "bytes_since_base", "oldest_segment", "catalog", "catalog_digest", "body", "keep_us", "previous_run_end_us", "earlier_revision_max", "gap_times", "is_gap_measured", "steady_time_us")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
@@ -81,6 +81,7 @@ class SegmentHeader(_message.Message):
     EARLIER_REVISION_MAX_FIELD_NUMBER: _ClassVar[int]
     GAP_TIMES_FIELD_NUMBER: _ClassVar[int]
     IS_GAP_MEASURED_FIELD_NUMBER: _ClassVar[int]
+    STEADY_TIME_US_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     number: int
     previous: bytes
@@ -100,4 +101,5 @@ class SegmentHeader(_message.Message):
     earlier_revision_max: int
     gap_times: _containers.RepeatedCompositeFieldContainer[ArchivePeriod]
     is_gap_measured: bool
-    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ..., gap_times: _Optional[_Iterable[_Union[ArchivePeriod, _Mapping]]] = ..., is_gap_measured: bool = ...) -> None: ...
+    steady_time_us: int
+    def __init__(self, cluster_id: _Optional[bytes] = ..., number: _Optional[int] = ..., previous: _Optional[bytes] = ..., since_us: _Optional[int] = ..., time_us: _Optional[int] = ..., clock_offset_us: _Optional[int] = ..., run_start: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[SegmentGroup, _Mapping]]] = ..., base: _Optional[_Union[ArchiveBase, _Mapping]] = ..., bytes_since_base: _Optional[int] = ..., oldest_segment: _Optional[int] = ..., catalog: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., catalog_digest: _Optional[bytes] = ..., body: _Optional[_Union[ArchiveObject, _Mapping]] = ..., keep_us: _Optional[int] = ..., previous_run_end_us: _Optional[int] = ..., earlier_revision_max: _Optional[int] = ..., gap_times: _Optional[_Iterable[_Union[ArchivePeriod, _Mapping]]] = ..., is_gap_measured: bool = ..., steady_time_us: _Optional[int] = ...) -> None: ...

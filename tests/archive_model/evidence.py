@@ -1,4 +1,4 @@
-"""What an archive can know about the leader's clock, which is set at true times.
+"""The steps of the leader's clock that an archive can detect and locate.
 
 The archive has a reading of that clock and of the log time for each save and each change. An outage
 moves the clock against the log time exactly as a forward step does. Only a follower's monotonic

@@ -150,8 +150,6 @@ class Faults:
         self._restart_us = math.inf
         self.was_leader_clock_set = False
         self.counts = Counter()
-        self.clock_ahead_us = 0
-        """The largest error by which both clocks were ahead. It shortens the retention."""
 
     async def disturb_followers(self, rounds):
         chance, followers = self._chance, self._followers
@@ -241,8 +239,6 @@ class Faults:
         self._excuses.append(Excuse(start_us, site.now_us, (NotCovered, InvalidArchive)))
         if machine != "follower":
             self.was_leader_clock_set = True
-        if machine == "both":
-            self.clock_ahead_us = max(self.clock_ahead_us, int(error * SECOND))
 
     async def _compact(self):
         start_us = self._begin("compaction")

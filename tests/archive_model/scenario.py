@@ -247,8 +247,7 @@ class Scenario:
         is_listed = any(start <= time_us <= end for start, end in self._report.periods)
         is_ambiguous = isinstance(error, InvalidArchive)
         assert is_ambiguous or not is_listed, f"{what}, although inspect lists it: {error}"
-        kept_us = self._site.now_us + self._faults.clock_ahead_us
-        kept_us -= (self._keep or 30 * 86_400) * SECOND
+        kept_us = self._site.now_us - (self._keep or 30 * 86_400) * SECOND
         may_recur = is_ambiguous and self._faults.was_leader_clock_set
         is_expired = time_us < kept_us and (isinstance(error, NotCovered) or may_recur)
         assert is_expired or self._faults.excuses(error, time_us), f"{what} needlessly: {error}"

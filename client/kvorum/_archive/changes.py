@@ -93,7 +93,9 @@ class Changes:
         author, revision = change.author, change.item.mod_revision
         is_in_cut = revision <= self._groups[group - 1].cut
         if group in self._late_groups or change.time_us > self._time_us or not is_in_cut:
-            if change.log_time and (ahead_us := change.time_us - self._time_us) > 0:
+            # The time of a change after `start` was not compared with the segment's times.
+            ahead_us = change.time_us - self._time_us
+            if change.log_time and ahead_us > 0 and revision <= self._groups[group - 1].start:
                 self.later_log_times.setdefault(group, change.log_time - ahead_us // 1000)
             self._late_groups.add(group)
             unit = author.transaction or f"{group} {revision}"

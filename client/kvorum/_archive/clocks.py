@@ -38,6 +38,24 @@ def elapsed_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
     return max([0, *durations])
 
 
+def is_measured(last: SegmentHeader, earlier: Cut | None) -> bool:
+    """Return whether this process has made the cut of `last`. See `elapsed_us` for `earlier`."""
+    return earlier is not None and earlier.time_us == last.time_us
+
+
+def steady_time_us(header: SegmentHeader) -> int:
+    """Return the steady time of `header`. Release 0.5 has recorded only the log time."""
+    return header.steady_time_us or max((one.log_time for one in header.groups), default=0) * 1000
+
+
+def next_steady_time_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
+    """Return the steady time of the segment that follows `last`, or 0 for the first one."""
+    if earlier is not None and is_measured(last, earlier):
+        # `elapsed_us` is the largest of several readings, so its errors would accumulate.
+        return steady_time_us(last) + cut.monotonic_us - earlier.monotonic_us
+    return steady_time_us(last) + elapsed_us(last, cut, earlier)
+
+
 def was_clock_set_back(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
     """Return whether a leader's clock was set back between the segment `last` and `cut`."""
     allowed_us = tolerance_us(last, cut)

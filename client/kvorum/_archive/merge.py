@@ -63,7 +63,12 @@ class Merge:
     def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:
         is_end = self.time_us == self.target.time_us
         bounds = [
-            SegmentGroup(floor=one.start if is_end else one.floor, cut=one.cut, through=one.through)
+            SegmentGroup(
+                floor=one.start if is_end else one.floor,
+                start=one.start,
+                cut=one.cut,
+                through=one.through,
+            )
             for one in self.target.groups
         ]
         with (
@@ -73,9 +78,8 @@ class Merge:
             catalogs = self._collect(base, changes)
             # A change is preferred, because a disk snapshot may have set the log time back.
             log_times = self._previous_log_times() | changes.log_times
-            if not is_end:  # at the end, the next change may have been dated by another clock
-                for group, log_time in changes.later_log_times.items():
-                    log_times[group] = max(log_time, log_times.get(group, 0))
+            for group, log_time in changes.later_log_times.items():
+                log_times[group] = max(log_time, log_times.get(group, 0))
             # A partition's leases precede its items, but only the items of all partitions show
             # which leases it needs.
             groups = []

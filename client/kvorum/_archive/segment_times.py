@@ -7,7 +7,7 @@ is a leader's clock together with the log time. Each cut and each change provide
 from collections.abc import Iterable
 
 from kvorum._archive.change_feed import Cut
-from kvorum._archive.clocks import elapsed_us, tolerance_us
+from kvorum._archive.clocks import elapsed_us, is_measured, tolerance_us
 from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 
@@ -24,7 +24,7 @@ class SegmentTimes:
         self, last: SegmentHeader, header: SegmentHeader, cut: Cut, earlier: Cut | None
     ) -> None:
         self._header = header
-        self._is_measured = earlier is not None and earlier.time_us == last.time_us
+        self._is_measured = is_measured(last, earlier)
         self._partitions = [
             _PartitionTimes(last, header, group, cut, earlier) for group in range(len(last.groups))
         ]

@@ -6,7 +6,12 @@ from dataclasses import dataclass
 from typing import BinaryIO
 
 from kvorum._archive.change_feed import Cut, digest_of
-from kvorum._archive.clocks import elapsed_us, was_clock_set, was_clock_set_back
+from kvorum._archive.clocks import (
+    elapsed_us,
+    next_steady_time_us,
+    was_clock_set,
+    was_clock_set_back,
+)
 from kvorum._archive.objects import Archive, Segment, revision_max, segment_name
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.segment_times import SegmentTimes
@@ -120,6 +125,7 @@ class Tail:
     def _set_times(self, header: SegmentHeader, cut: Cut, earlier: Cut | None) -> None:
         last = self.last.header
         header.clock_offset_us = cut.clock_offset_us
+        header.steady_time_us = next_steady_time_us(last, cut, earlier)
         if not last.number or was_clock_set_back(last, cut, earlier):
             # A lookup bisects the times of a run, so no time may occur twice in it.
             header.run_start = self.number

@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
+from kvorum._archive.clocks import steady_time_us
 from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import Index
 from kvorum._archive.merge import replayed_items
@@ -81,14 +82,10 @@ def _digest(parts: Iterable[bytes]) -> bytes:
 def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = None) -> int:
     """Return the first segment that the last `keep_us` need, after verifying its base."""
     index = Index(archive, numbers)
-
-    # A segment expires only if the leaders' clocks and the follower's agree.
-    def times(header: SegmentHeader) -> tuple[int, int]:
-        return header.time_us, header.time_us - header.clock_offset_us
-
-    cutoff_us = min(times(index.newest)) - keep_us
-    kept = index.first(lambda header: max(times(header)) >= cutoff_us, index.numbers)
-    if kept and kept.since_us > cutoff_us:
+    # With wall clocks, one wrong time could expire the whole archive, or nothing for years.
+    cutoff_us = steady_time_us(index.newest) - keep_us
+    kept = index.first(lambda header: steady_time_us(header) >= cutoff_us, index.numbers)
+    if kept and (kept.since_us == kept.time_us or not archive.first_readable([kept.number - 1])):
         # The state before a gap may be the last one that precedes a mistake in that gap.
         before = archive.first_readable(n for n in reversed(index.numbers) if n < kept.number)
         kept = before.header if before else None

@@ -5,8 +5,9 @@ import asyncio
 import pytest
 
 from kvorum._archive.errors import InvalidArchive
-from kvorum._archive.lookup import NotCovered
+from kvorum._archive.lookup import NotCovered, only_archive
 from kvorum._archive.store import DirectoryStore
+from kvorum._archive.upkeep import oldest_needed
 from tests.archive_model.site import Site as SimulatedSite
 from tests.integration.recovery.test_archive import Site
 
@@ -340,6 +341,40 @@ def test_follower_does_not_continue_a_segment_that_was_replaced(run):
         for value in "34":
             await site.write(first, value)
         assert (site.report().problems, site.value()) == ([], b"4")
+
+    run(program)
+
+
+async def follow_with_wrong_clocks(cluster, site, errors):
+    """Save a second base, and then a segment with each of `errors` on both machines."""
+    follower = await site.follower()
+    await site.write(follower, "1")
+    await follower.renew_base()
+    await site.write(follower, "2")
+    for seconds in errors:
+        cluster.set_leader_error(seconds)
+        cluster.follower_error = seconds
+        await site.write(follower, "3")
+    return follower
+
+
+@pytest.mark.parametrize("errors", [[-86_400] * 8 + [0], [86_400] * 3], ids=["behind", "ahead"])
+def test_wrong_clocks_do_not_shorten_the_retention(run, errors):
+    async def program(cluster, site):
+        await follow_with_wrong_clocks(cluster, site, errors)
+        assert oldest_needed(only_archive(str(site.root)), 3600_000_000) == 1
+
+    run(program)
+
+
+def test_segments_that_are_dated_in_the_future_expire(run):
+    async def program(cluster, site):
+        follower = await follow_with_wrong_clocks(cluster, site, [86_400] * 8 + [0])
+        await follower.renew_base()
+        for _ in range(3):
+            await site.write(follower, "4")
+            await asyncio.sleep(20)
+        assert oldest_needed(only_archive(str(site.root)), 10_000_000) > 11
 
     run(program)
 
