@@ -63,7 +63,12 @@ from kvorum_server.storage.lost_state import (
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import DamagedRows, MetaRow
-from kvorum_server.storage.state_files import cut_torn_tail, mirrored, mirrored_without_torn_tail
+from kvorum_server.storage.state_files import (
+    mirrored,
+    mirrored_with_repairs,
+    repair,
+    undo_interrupted_creation,
+)
 
 DamageFound = Callable[[StorageError, Path | None], None]
 """Receives an error of the state and its quarantine directory, or None if the state was kept."""
@@ -162,7 +167,7 @@ def open_state(
     is_recurring = group is None and (state / UNCONFIRMED_FILE).exists()
     try:
         if not is_recurring and _is_intact(config.data, recovered, damage):
-            cut_torn_tail(state)
+            repair(state, config.data)
             dismiss_corruption(state)
             found(damage, None)
         elif group is not None:
@@ -192,7 +197,7 @@ def _is_intact(data: Path, recovered: Recovered, damage: StorageError) -> bool:
     if not EngineDamage.is_message(str(damage)):
         return False
     try:
-        with mirrored_without_torn_tail(data / STATE_DIRECTORY, data) as engine:
+        with mirrored_with_repairs(data / STATE_DIRECTORY, data) as engine:
             for replica in recovered.replicas.values():
                 meta = stored_meta(engine, replica.space) or MetaRow()
                 applied_min = max(replica.checkpoint_index, replica.log_start[0])
@@ -217,6 +222,8 @@ def _open(
     config: Config, recovered: Recovered, quarantines: list[Path]
 ) -> tuple[RocksEngine, ReplicaManager]:
     make_state_directory(config.data, recovered.identity)
+    with contextlib.suppress(OSError):  # the engine reports an unusable directory
+        undo_interrupted_creation(config.data / STATE_DIRECTORY)
     engine = RocksEngine(config.data / STATE_DIRECTORY, config)
     record_owner(config.data, recovered.identity)
     try:

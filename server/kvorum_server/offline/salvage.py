@@ -55,7 +55,7 @@ from kvorum_server.storage.record import (
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import HIDDEN, SWEEP, DamagedRows, MetaRow, Table
-from kvorum_server.storage.state_files import mirrored_without_torn_tail
+from kvorum_server.storage.state_files import mirrored_with_repairs
 from kvorum_server.types import CATALOG_GROUP, EntryKind, GroupId, HardState, SnapshotMeta
 
 REMEDY = (
@@ -130,7 +130,7 @@ def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
         if not (directory / ENGINE_FILE).exists():
             continue
         try:
-            engine = stack.enter_context(mirrored_without_torn_tail(directory))
+            engine = stack.enter_context(mirrored_with_repairs(directory))
         except EngineDamage:
             continue
         for replica in check.replicas.values():

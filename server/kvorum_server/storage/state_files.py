@@ -1,4 +1,4 @@
-"""Reads the files of a closed RocksDB database without changing them, and repairs a torn MANIFEST.
+"""Reads the files of a closed RocksDB database without changing them, and repairs its MANIFEST.
 
 RocksDB and its binding create files even in read-only mode, and in normal mode delete the tables
 that the MANIFEST does not list. A database that may be corrupt is therefore opened in a mirror.
@@ -7,7 +7,7 @@ that the MANIFEST does not list. A database that may be corrupt is therefore ope
 import struct
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import google_crc32c
@@ -20,6 +20,8 @@ from kvorum_server.storage.rocksdb import RocksEngine
 
 _COPIED = (ENGINE_FILE, "rocksdict-config.json")
 """The files that the binding rewrites. A mirror has symbolic links to all others."""
+
+_MANIFESTS = "MANIFEST-*"
 
 # A MANIFEST has RocksDB's log format: blocks of fragments, of which one or more form a record.
 _BLOCK_BYTES = 32 * 1024
@@ -36,49 +38,68 @@ def mirrored(directory: Path, scratch: Path | None = None) -> Iterator[RocksEngi
 
     Raise EngineDamage if it does not open.
     """
-    with _mirror(directory, scratch) as mirror, _open(mirror) as engine:
+    with _opened_mirror(directory, scratch, {}) as engine:
         yield engine
 
 
 @contextmanager
-def mirrored_without_torn_tail(
-    directory: Path, scratch: Path | None = None
-) -> Iterator[RocksEngine]:
-    """Like `mirrored`, but ignore the MANIFEST from its first invalid record.
+def mirrored_with_repairs(directory: Path, scratch: Path | None = None) -> Iterator[RocksEngine]:
+    """Like `mirrored`, but as if `repair` had been called.
 
-    That yields an earlier state of the database. The caller must compare it with the log.
+    That may yield an earlier state of the database. The caller must compare it with the log.
     """
-    with _mirror(directory, scratch) as mirror:
-        for manifest, intact in _torn_manifests(directory):
-            (mirror / manifest.name).unlink()
-            (mirror / manifest.name).write_bytes(intact)
-        with _open(mirror) as engine:
-            yield engine
+    with _opened_mirror(directory, scratch, _repairs(directory, scratch)) as engine:
+        yield engine
 
 
-def cut_torn_tail(directory: Path) -> None:
-    """Truncate the MANIFEST at its first invalid record, if it has one. Raise OSError.
+def repair(directory: Path, scratch: Path | None = None) -> None:
+    """Undo the changes of the MANIFEST that a power loss has interrupted. Raise OSError."""
+    for name, content in _repairs(directory, scratch).items():
+        write_durably(directory / name, content)
 
-    RocksDB rejects a last record of which a power loss has saved only some sectors.
-    """
-    for manifest, intact in _torn_manifests(directory):
-        write_durably(manifest, intact)
+
+def undo_interrupted_creation(directory: Path) -> None:
+    """Let RocksDB create the database again if it has no MANIFEST and no table. Raise OSError."""
+    if not any(directory.glob(_MANIFESTS)) and not any(directory.glob("*.sst")):
+        (directory / ENGINE_FILE).unlink(missing_ok=True)
+
+
+def _repairs(directory: Path, scratch: Path | None) -> dict[str, bytes]:
+    """Return the new content of each file that must change."""
+    manifests = sorted(directory.glob(_MANIFESTS), key=lambda path: (len(path.name), path.name))
+    repairs = {}
+    # RocksDB rejects a last record of which a power loss has saved only some sectors.
+    for manifest in manifests:
+        content = _read(manifest)
+        size = intact_bytes(content)
+        if size < len(content):
+            repairs[manifest.name] = content[:size]
+    # RocksDB creates a MANIFEST and renames CURRENT with one sync of the directory, so the rename
+    # may survive alone. The previous MANIFEST then still exists, possibly beside unfinished ones.
+    pointers = [f"{manifest.name}\n".encode() for manifest in manifests]
+    if (directory / ENGINE_FILE).exists() and _read(directory / ENGINE_FILE) not in pointers:
+        for pointer in reversed(pointers):
+            candidate = repairs | {ENGINE_FILE: pointer}
+            with suppress(EngineDamage), _opened_mirror(directory, scratch, candidate):
+                return candidate
+    return repairs
 
 
 @contextmanager
-def _mirror(directory: Path, scratch: Path | None) -> Iterator[Path]:
+def _opened_mirror(
+    directory: Path, scratch: Path | None, replaced: dict[str, bytes]
+) -> Iterator[RocksEngine]:
     with tempfile.TemporaryDirectory(prefix="kvorum-mirror-", dir=scratch) as name:
         mirror = Path(name)
         for file in directory.iterdir():
-            if file.name in _COPIED:
+            if file.name in replaced:
+                (mirror / file.name).write_bytes(replaced[file.name])
+            elif file.name in _COPIED:
                 (mirror / file.name).write_bytes(_read(file))
             elif file.is_file():
                 (mirror / file.name).symlink_to(file.resolve())
-        yield mirror
-
-
-def _open(mirror: Path) -> closing[RocksEngine]:
-    return closing(RocksEngine(mirror, Config(), read_only=True))
+        with closing(RocksEngine(mirror, Config(), read_only=True)) as engine:
+            yield engine
 
 
 def _read(file: Path) -> bytes:
@@ -87,15 +108,6 @@ def _read(file: Path) -> bytes:
     except OSError as error:
         reason = f"While reading {file.name}: {error.strerror}"
         raise EngineDamage("read", str(file.parent), reason) from error
-
-
-def _torn_manifests(directory: Path) -> Iterator[tuple[Path, bytes]]:
-    """Yield each MANIFEST that has an invalid record, with its content before that record."""
-    for manifest in sorted(directory.glob("MANIFEST-*")):
-        content = _read(manifest)
-        size = intact_bytes(content)
-        if size < len(content):
-            yield manifest, content[:size]
 
 
 def intact_bytes(manifest: bytes) -> int:

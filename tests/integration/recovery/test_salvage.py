@@ -214,6 +214,15 @@ async def test_single_node_starts_with_a_torn_last_record_in_the_manifest(single
     assert await stored_keys(single) == KEYS
 
 
+async def test_single_node_starts_if_the_new_manifest_is_lost_but_current_names_it(single):
+    (node,) = single.nodes
+    (manifest,) = node.data.glob("state/MANIFEST-*")
+    (node.data / "state/MANIFEST-000900").write_bytes(manifest.read_bytes()[:60])  # unfinished
+    (node.data / "state/CURRENT").write_text("MANIFEST-000901\n")
+    node.start()
+    assert await stored_keys(single) == KEYS
+
+
 async def test_manifest_that_lacks_flushed_tables_is_left_unchanged(single):
     (node,) = single.nodes
     (manifest,) = node.data.glob("state/MANIFEST-*")

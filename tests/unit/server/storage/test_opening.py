@@ -180,6 +180,12 @@ def test_corrupt_state_on_separate_mount_is_quarantined_in_place(
     assert recorded_corruption(tmp_path / "state") == ""
 
 
+def test_interrupted_creation_of_the_database_is_not_corruption(tmp_path: Path) -> None:
+    (tmp_path / "state").mkdir()
+    (tmp_path / "state/CURRENT").write_text("MANIFEST-000001\n")
+    assert Directory(tmp_path).moved == []
+
+
 def test_files_that_do_not_open_are_moved(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     for manifest in (tmp_path / "state").glob("MANIFEST-*"):
