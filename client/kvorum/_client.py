@@ -204,7 +204,6 @@ class AsyncClient(
                 environment=environment.over(transport, target.tls, login, relays),
             )
             relays.dispatcher = caller.dispatcher
-            caller.dispatcher.has_costly_dials = target.tls is not None
             caller.follower_reads = follower_reads
             if tracing:
                 caller.span_target = SpanTarget.of(target.endpoints, caller.name_prefix)

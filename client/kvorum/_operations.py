@@ -12,7 +12,7 @@ import re
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from operator import index
 from typing import SupportsIndex, TypeAlias, Union
 
@@ -469,6 +469,9 @@ def as_delay_ms(delay: Duration, name: str = "delay") -> int:
     >>> as_delay_ms(1.5), as_delay_ms(-1)
     (1500, 0)
     """
+    given: object = delay
+    if isinstance(given, datetime):
+        raise TypeError(f"{name} is a time; give a number of seconds or a timedelta")
     seconds = as_seconds(delay)
     if not seconds <= DELAY_SECONDS_MAX:
         raise InvalidRequest(f"{name} is {seconds}; it must be a duration of at most ten years")

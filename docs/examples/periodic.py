@@ -86,7 +86,7 @@ def main(period_seconds):
         worker = threading.Thread(target=work, args=(reports, report, stopping))
         worker.start()
         worker.join()
-        scheduler.shutdown()
+        scheduler.shutdown(wait=False)  # closing the client ends a claim that waits out an outage
 
 
 if __name__ == "__main__":

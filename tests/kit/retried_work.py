@@ -6,6 +6,9 @@ selects its behaviour: "flaky" fails in its first delivery, "poison" always, and
 """
 
 from collections import Counter
+from contextlib import nullcontext, suppress
+
+from kvorum import KvorumError
 
 KINDS = ("good", "good", "flaky", "poison")
 STAGES = ("orders", "parcels")
@@ -38,7 +41,9 @@ async def work(kv, stage, protocol="2pc", disturb=undisturbed, *, ttl=30, timeou
             await disturb()
             if name.startswith("poison") or (name.startswith("flaky") and job.deliveries == 1):
                 raise JobFailed(name)
-            await kv.run_transaction(process, protocol=protocol)
+            # A careless worker catches the errors of its transaction inside the job's block.
+            with suppress(KvorumError) if job.token % 2 else nullcontext():
+                await kv.run_transaction(process, protocol=protocol)
     except JobFailed:
         pass
 

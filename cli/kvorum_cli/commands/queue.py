@@ -226,7 +226,7 @@ def size(name: str) -> None:
     help="The maximum number of jobs; 0 lists all.",
 )
 def list_jobs(name: str, state: JobState | None, limit: int) -> None:
-    """List the jobs of a queue, oldest first, and count them by state."""
+    """List and count the jobs of a queue."""
 
     async def read(client: AsyncClient) -> tuple[list[JobInfo], dict[str, int]]:
         source = client.queue(name_of(name))

@@ -149,15 +149,17 @@ async def run_while_held(
                 )
                 if not code or describe_failure is None:
                     return code
-                if not running.is_stopping:
-                    raise Stop(code, describe_failure(held, code))
+                if not running.was_interrupted(code):
+                    stopped = Stop(code, describe_failure(held, code))
+                    # A job stores the text of this error.
+                    raise ChildProcessError(f"exit code {code}")
                 # A job whose worker was stopped has not failed, which its block must learn.
                 stopped = Stop(code, released_after_failure(name, code))
                 raise asyncio.CancelledError
-        except asyncio.CancelledError:
+        except (asyncio.CancelledError, ChildProcessError) as error:
             if stopped is not None:
                 raise stopped from None
-            if not received:
+            if not received or isinstance(error, ChildProcessError):
                 raise
             return DIED_BY_SIGNAL + received[0]
 
@@ -180,7 +182,8 @@ class HeldCommand:
         self._schedule = Schedule.of(ttl)
         self._terminal = Terminal()
         self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self.is_stopping = False
+        self._is_stopping = False
+        self._was_signalled = False
         self._has_children = False
         path = find_program(command[0])
         self._marker = watchdog.new_marker()
@@ -245,10 +248,16 @@ class HeldCommand:
                 write_note(f"{self._name} was lost while this process was paused")
             raise Stop(Exit.LOST)
 
+    def was_interrupted(self, code: int) -> bool:
+        """Return whether the command ended with `code` because the user stopped this process."""
+        # The terminal sends Ctrl-C to the command, not to this process.
+        is_from_keyboard = code - DIED_BY_SIGNAL in (signal.SIGINT, signal.SIGQUIT)
+        return self._was_signalled or (is_from_keyboard and os.isatty(0))
+
     def _forward(self, number: int) -> None:
         # A running command may use SIGHUP to reload its configuration.
         if number in STOP_SIGNALS or (number == signal.SIGHUP and self._ended.done()):
-            self.is_stopping = True
+            self._is_stopping = self._was_signalled = True
         # After the command's exit, nothing would resume its suspended children.
         if number != signal.SIGTSTP or not self._ended.done():
             watchdog.send(self._group, number)
@@ -257,12 +266,12 @@ class HeldCommand:
         """Wait for the processes that outlive the command, and report those that remain."""
         deadline = watchdog.now() + seconds
         # The terminal sends Ctrl-C to the command, not to this process.
-        self.is_stopping |= self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS
+        self._is_stopping |= self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS
         # One scan can miss a process whose parent forks and exits during the scan.
         while children := await self._children() or await self._children():
             self._has_children = True
             is_late = watchdog.now() >= deadline
-            if is_late or self.is_stopping or loss.done():
+            if is_late or self._is_stopping or loss.done():
                 names = ", ".join(children[:CHILDREN_SHOWN_MAX])
                 if len(children) > CHILDREN_SHOWN_MAX:
                     names += f" and {len(children) - CHILDREN_SHOWN_MAX} more"

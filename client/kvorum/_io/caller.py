@@ -82,6 +82,7 @@ class Caller:
             balancing=balancing,
             log=environment.log,
         )
+        self.dispatcher.has_costly_dials = environment.has_tls
         self.connections = Connections(
             self.dispatcher,
             environment,

@@ -161,11 +161,17 @@ async def contend(
 
 
 async def send_grant(
-    leases: LeaseKeeper, prefix: bytes, batch: CommandBatch, lease: int, ttl_ms: int
+    leases: LeaseKeeper,
+    prefix: bytes,
+    batch: CommandBatch,
+    lease: int,
+    ttl_ms: int,
+    undo: Callable[[], None] | None = None,
 ) -> tuple[Contender, list[Result]]:
     """Send a txn that ends with the grant of `lease` and a put under `prefix`, and keep the lease.
 
     The failure branch may be another such txn. Also return the results that precede the grant.
+    If the txn fails but may have been applied, `undo` runs before the lease is revoked.
     """
     caller = leases.caller
     group = (await caller.table("txn", None)).group_of(prefix)
@@ -175,6 +181,8 @@ async def send_grant(
         response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)
         since = await leases.renew_if_late(group, lease, ttl=ttl_ms / 1000, since=since)
     except BaseException as error:
+        if undo is not None:
+            undo()
         # The lease may have been granted. If the revocation fails too, it expires after its TTL.
         leases.revoke(group, lease)
         if isinstance(error, UnknownOutcome):

@@ -8,6 +8,7 @@ A claim is a txn that checks that the job is still free. The reads before it the
 for transactions, and a client that dies during a commit does not stop the other consumers.
 """
 
+from asyncio import CancelledError
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -20,12 +21,12 @@ from kvorum._kv.jobs import Completion
 from kvorum._operations import prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, send_grant, while_held
-from kvorum._recipes.job_keys import Keys, match
+from kvorum._recipes.job_keys import DIGITS, Keys, match
 from kvorum._recipes.job_schedule import FIRST_READ_SHARE, Schedule
 from kvorum._recipes.job_timer import TakeTimer
 from kvorum._recipes.mirror import mirrored, read_state, until_deleted
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.command_pb2 import CommandBatch, Query, Result
+from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
 
 FOLLOWERS = 8
@@ -80,6 +81,7 @@ class Claims:
                 taken = await self._take_in_turn(timer)
         if taken is not None and not taken.contender.is_held:  # another consumer may get the job
             kept_lease = taken.contender.kept_lease
+            self._withdraw([taken.job], kept_lease.lease)
             self._client.leases.revoke(kept_lease.group, kept_lease.lease)
             return None
         return taken
@@ -100,14 +102,18 @@ class Claims:
         # A consumer that registers from now on is behind this one, so the claim ignores it.
         batch, lease, txn = CommandBatch(), client.leases.new_id(), None
         may_chain = client.caller.dispatcher.directory.level >= CLAIM_CHAIN_LEVEL
-        for job in jobs[: CANDIDATES if may_chain else 1]:
+        candidates = jobs[: CANDIDATES if may_chain else 1]
+        for job in candidates:
             txn = batch.submissions.add().txn if txn is None else txn.failure.add().txn
             self._start_claim(txn, job)
             txn.success.add(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=self._ttl_ms))
             txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
+        undo = partial(self._withdraw, candidates, lease)
         timer.pause()
         try:
-            holder, results = await send_grant(client.leases, keys.held, batch, lease, self._ttl_ms)
+            holder, results = await send_grant(
+                client.leases, keys.held, batch, lease, self._ttl_ms, undo
+            )
         except (NotEmpty, LimitExceeded):  # low txn limits may still admit a single claim
             return None
         except (DeadlineExceeded, Locked):
@@ -187,28 +193,54 @@ class Claims:
         # delete came first, the next consumer would try to claim the same job.
         txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
         txn.success.add().delete.key = contender.key
-        answer = await self._client.caller.command_on(keys.job, batch, TXN, None)
+        try:
+            answer = await self._client.caller.command_on(keys.job, batch, TXN, None)
+        except (CancelledError, UnknownOutcome):
+            self._withdraw([job], lease)
+            raise
         return self._taken(contender, answer.revision, answer.results) if answer.succeeded else None
+
+    def _withdraw(self, jobs: Sequence[bytes], lease: int) -> None:
+        """Undo in the background the claim that `lease` may have on one of `jobs`.
+
+        The job was never handed to the application, so its delivery must not count.
+        """
+        caller, keys = self._client.caller, self._keys
+        table = caller.dispatcher.table
+        if table is None:  # the client was closed or forked
+            return
+        route = caller.dispatcher.route(table.group_of(keys.job))
+        for job in jobs:
+            command = Submission()
+            txn = command.txn
+            txn.compares.add(key=keys.held + job, lease=lease)
+            txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=-1))
+            # This makes the txn safe to apply twice.
+            txn.success.add().delete.key = keys.held + job
+            caller.send_and_forget(route, command, TXN)
 
     async def _expects_job(self, contender: Contender) -> bool:
         """Return whether a job is free for `contender`, or a transaction may have added one."""
-        caller, lines = self._client.caller, self._keys.lines
+        client, keys = self._client, self._keys
+        seconds = FIRST_READ_SHARE * client.caller.seconds(None)
+        # This range has no keys, but every prepared append locks it.
         query = Query()
-        query.range.key, query.range.range_end = lines, prefix_end(lines)
-        query.range.limit = self._keys_read
-        route = caller.dispatcher.route(contender.kept_lease.group)
-        seconds = FIRST_READ_SHARE * caller.seconds(None)
+        query.range.key, query.range.range_end = keys.job + b"f" * DIGITS, prefix_end(keys.job)
+        route = client.caller.dispatcher.route(contender.kept_lease.group)
         try:
-            page = await caller.query(route, query, _RANGE_UNLESS_LOCKED, seconds)
+            await client.caller.query(route, query, _RANGE_UNLESS_LOCKED, seconds)
         except Locked:
             return True
-        jobs, ahead = match((item.key for item in page.items), contender.key)
+        lines = await read_state(
+            client, keys.lines, limit=self._keys_read, timeout=seconds, ignores_locks=True
+        )
+        jobs, ahead = match(lines, contender.key)
         return bool(jobs) and len(ahead) < FOLLOWERS
 
     def _start_claim(self, txn: wire.Txn, job: bytes) -> None:
         """Make `txn` require that `job` is free, count the delivery and read the payload."""
         keys = self._keys
-        txn.compares.add(key=keys.job + job, version=1)
+        txn.compares.add(key=keys.job + job, relation=wire.Compare.GREATER, version=0)
         txn.compares.add(key=keys.held + job, version=0)
         txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=1))
         txn.success.add().range.key = keys.payload + job

@@ -31,7 +31,8 @@ JITTER_SHARE = 0.25
 ERROR_BYTES_MAX = 1000
 WARNING_DELIVERIES = 5
 """The delivery at which a queue without retry options logs a warning."""
-UNFINISHED = b"the last consumer did not finish the job; it may have crashed or lost its lease"
+UNFINISHED = b"the job has used its deliveries; its last consumer may have crashed"
+CANCELLED_MAX = 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +82,7 @@ class Deliveries:
         caller, policy = self.client.caller, self._policy
         timer = TakeTimer(None if timeout is None else as_timeout(timeout), caller.seconds(None))
         if policy.is_set:
-            await check_level(self.client, "retry_delay and deliveries_max", None)
+            await check_level(self.client, "retry_delay and deliveries_max", "take", None)
         async with timer.running(f"no job arrived in {self.name}"):
             while True:
                 taken = await self._claims.claim(timer)
@@ -127,8 +128,10 @@ class Deliveries:
     async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
         """Return the changes to a job after `error`; none if it simply becomes free again."""
         policy = self._policy
-        if _is_cancellation(error):
-            return [self._uncount(taken)] if policy.is_set else []
+        if not policy.is_set:
+            return []
+        if _is_cancellation(error) and self._is_first_cancellation(taken):
+            return [self._uncount(taken)]
         if 0 < policy.deliveries_max <= taken.deliveries:
             return self.keys.fail(taken.job, _text_of(error))
         if not policy.delay_ms:
@@ -137,6 +140,19 @@ class Deliveries:
         pause_ms = round(policy.pause_ms(taken.deliveries) * jitter)
         now_ms = await leader_time_ms(self.client, self.keys, None)
         return self.keys.delay(taken.job, now_ms + pause_ms, _text_of(error))
+
+    def _is_first_cancellation(self, taken: Taken) -> bool:
+        """Record the cancellation of a job, and return whether it is the first in this client.
+
+        A worker that is stopping does not take the job again. A second cancellation therefore comes
+        from a time limit around the job's block, and the job must not be delivered indefinitely.
+        """
+        cancelled, key = self.client.cancelled_jobs, self.keys.job + taken.job
+        is_first = key not in cancelled
+        cancelled[key] = None
+        if len(cancelled) > CANCELLED_MAX:
+            del cancelled[next(iter(cancelled))]
+        return is_first
 
     def _uncount(self, taken: Taken) -> Increment:
         return Increment(self.keys.deliveries + taken.job, -1)
@@ -157,9 +173,11 @@ class Deliveries:
         return response.succeeded
 
 
-async def check_level(client: RecipeClient, features: str, timeout: Duration | None) -> None:
+async def check_level(
+    client: RecipeClient, features: str, request: str, timeout: Duration | None
+) -> None:
     """Raise `InvalidRequest` if the cluster cannot have delayed and failed jobs yet."""
-    await client.caller.table("queue", timeout)
+    await client.caller.table(request, timeout)
     if (level := client.caller.dispatcher.directory.level) < RETRYING_QUEUES_LEVEL:
         raise InvalidRequest(
             f"{features} need feature level {RETRYING_QUEUES_LEVEL}, the cluster is at {level}; "
@@ -173,9 +191,11 @@ def _is_cancellation(error: BaseException) -> bool:
         return is_from_signal_handler(error)
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_cancellation, error.exceptions))
-    return isinstance(error, (CancelledError, GeneratorExit, KeyboardInterrupt))
+    return isinstance(error, (CancelledError, KeyboardInterrupt))
 
 
 def _text_of(error: BaseException) -> bytes:
+    while isinstance(error, BaseExceptionGroup):  # a `TaskGroup` hides the cause
+        error = error.exceptions[0]
     text = "".join(format_exception_only(error)).strip()
     return text.encode(errors="backslashreplace")[:ERROR_BYTES_MAX]

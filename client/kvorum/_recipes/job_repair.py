@@ -10,9 +10,9 @@ from typing import Literal, TypeAlias, get_args
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import first_error
-from kvorum._operations import Compare, Delete, Field, Get, RecipeKey, prefix_end
+from kvorum._operations import Compare, Delete, Field, Get, RecipeKey, as_seconds
 from kvorum._recipes.client import RecipeClient
-from kvorum._recipes.job_keys import DIGITS, Keys
+from kvorum._recipes.job_keys import DIGITS, Keys, digits_of
 from kvorum._types import Duration, Item
 
 JobState: TypeAlias = Literal["waiting", "running", "delayed", "failed"]
@@ -86,19 +86,37 @@ class Repair:
 
     async def counts(self) -> QueueCounts:
         keys = self.keys
+        end = await self._next_id()
         counts = []
         for prefix in (keys.job, keys.held, keys.delayed, keys.failed, keys.consumer):
             count = self.client.count(
-                prefix=prefix, max_staleness=self.max_staleness, timeout=self.timeout
+                prefix, prefix + end, max_staleness=self.max_staleness, timeout=self.timeout
             )
             counts.append(await count)
         in_line, running, delayed, failed, consumers = counts
         return QueueCounts(max(0, in_line - running), running, delayed, failed, consumers)
 
+    async def _next_id(self) -> bytes:
+        """Return the lowest id that a future job can have.
+
+        A transaction that is adding a job locks the ids from there on. Reads that end before them
+        therefore work even if its client has died.
+        """
+        caller, key = self.client.caller, self.keys.payload
+        group = (await caller.table("scan", self.timeout)).group_of(key)
+        staleness_ms = None
+        if self.max_staleness is not None:
+            staleness_ms = round(as_seconds(self.max_staleness) * 1000)
+        revisions = await caller.revisions([group], key, b"", self.timeout, staleness_ms)
+        return digits_of(revisions[group] + 1)
+
     async def pages(self, state: JobState | None, limit: int) -> AsyncIterator[Iterable[JobInfo]]:
         """Yield up to `limit` jobs in `state`, ordered by id. A `limit` of 0 yields all."""
         listed = 0
-        async for jobs in self._ids(state, min(limit or LISTED_PAGE_JOBS, LISTED_PAGE_JOBS)):
+        page_size = LISTED_PAGE_JOBS
+        if limit and state != "waiting":  # the pages of waiting jobs also have the running ones
+            page_size = min(limit, page_size)
+        async for jobs in self._ids(state, page_size):
             page = [job for job in await self._describe(jobs) if state in (None, job.state)]
             if limit and listed + len(page) >= limit:
                 yield page[: limit - listed]
@@ -119,29 +137,21 @@ class Repair:
             "delayed": keys.delayed,
             "failed": keys.failed,
         }[state]
-        newest = await self._scan(prefix, RecipeKey(prefix_end(prefix)), 1, reverse=True)
-        if not newest:
-            return
-        start, end = prefix, prefix + newest[0] + b"\x00"
-        while jobs := await self._scan(start, end, page_size):
+        start, end = prefix, prefix + await self._next_id()
+        while True:
+            items = self.client.scan(
+                start,
+                end,
+                limit=page_size,
+                keys_only=True,
+                max_staleness=self.max_staleness,
+                timeout=self.timeout,
+            )
+            jobs = [item.key[-DIGITS:] async for item in items]
             yield jobs
-            if jobs[-1] == newest[0]:
+            if len(jobs) < page_size:
                 return
             start = prefix + jobs[-1] + b"\x00"
-
-    async def _scan(
-        self, start: RecipeKey, end: RecipeKey, limit: int, *, reverse: bool = False
-    ) -> list[bytes]:
-        items = self.client.scan(
-            start,
-            end,
-            limit=limit,
-            reverse=reverse,
-            keys_only=True,
-            max_staleness=self.max_staleness,
-            timeout=self.timeout,
-        )
-        return [item.key[-DIGITS:] async for item in items]
 
     async def _describe(self, jobs: list[bytes]) -> list[JobInfo]:
         keys = self.keys

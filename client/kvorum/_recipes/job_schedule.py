@@ -16,7 +16,6 @@ from contextvars import Context
 
 from kvorum._core.results import RANGE, TIME, TXN
 from kvorum._errors import KvorumError, LimitExceeded
-from kvorum._io.loop_lock import LoopLock
 from kvorum._operations import Field, Txn, prefix_end, write_txn
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.job_keys import DIGITS, Keys
@@ -43,7 +42,8 @@ class Schedule:
     def __init__(self, client: RecipeClient, keys: Keys) -> None:
         self._client = client
         self._keys = keys
-        self._checking = LoopLock()
+        self._check: asyncio.Task[None] | None = None
+        self._started_at = -math.inf
         self._checked_at = -math.inf
         self._moves_max = MOVES_MAX
         self._waiters = 0
@@ -77,52 +77,65 @@ class Schedule:
         return min(self._checked_at + CHECK_SECONDS, self._due_at) - self._now()
 
     async def check(self) -> None:
-        """Move the jobs that are due, unless a check has just ended. Errors are ignored."""
-        if self._seconds_until_check() > 0:
-            return
-        async with self._checking.current():
+        """Move the jobs that are due, unless a check has just ended.
+
+        The jobs in the line must not depend on this, so a slow check continues in the background.
+        """
+        if check := self._current_check():
+            patience = FIRST_READ_SHARE * self._client.caller.seconds(None)
+            if (seconds := self._started_at + patience - self._now()) > 0:
+                await asyncio.wait([check], timeout=seconds)
+
+    def _current_check(self) -> asyncio.Task[None] | None:
+        """Return the running check, after starting one if that is due."""
+        if not _is_running(self._check):
             if self._seconds_until_check() > 0:
-                return
-            try:
-                await self._move_due_jobs()
-            except KvorumError:  # the jobs in the line must not depend on this
-                self._revision, self._due_at = 0, math.inf
-            self._checked_at = self._now()
+                return None
+            self._started_at = self._now()
+            self._check = asyncio.create_task(self._run_check(), context=Context())
+        return self._check
+
+    async def _run_check(self) -> None:
+        try:
+            await self._move_due_jobs()
+        except KvorumError as error:
+            self._revision, self._due_at = 0, math.inf
+            log = self._client.caller.environment.log
+            log.info("could not check a queue for delayed jobs: %s", type(error).__name__)
+        self._checked_at = self._now()
 
     async def _move_due_jobs(self) -> None:
-        caller = self._client.caller
-        seconds = FIRST_READ_SHARE * caller.seconds(None)
-        page = await self._read(seconds)
+        page = await self._read()
         scheduled = [item.key for item in page.items]
         due: list[bytes] = []
         earliest, due_at = None, math.inf
         if scheduled:
-            now_ms = await leader_time_ms(self._client, self._keys, seconds)
+            now_ms = await leader_time_ms(self._client, self._keys, None)
             for key in scheduled:
                 remaining_ms = int(key[-2 * DIGITS - 1 : -DIGITS - 1], 16) - now_ms
                 if remaining_ms > 0:
                     earliest, due_at = key, self._now() + remaining_ms / 1000
                     break
                 due.append(key)
-        if due and not (await self._move(due, seconds) and earliest):
+        if due and not (await self._move(due) and earliest):
             due_at = self._now()  # more jobs may be due
         elif due:  # let the jobs of a dense schedule accumulate
             due_at = max(due_at, self._now() + CHECK_SECONDS)
         self._revision, self._earliest, self._due_at = page.revision, earliest, due_at
 
-    async def _read(self, seconds: float) -> ScanResult:
+    async def _read(self) -> ScanResult:
         caller, later = self._client.caller, self._keys.later
         query = Query()
         query.range.key, query.range.range_end = later, prefix_end(later)
         query.range.limit = self._moves_max
         query.range.ignores_locks = True
-        route = caller.route(await caller.table("scan", seconds), later)
-        return await caller.query(route, query, RANGE, seconds)
+        route = caller.route(await caller.table("scan", None), later)
+        return await caller.query(route, query, RANGE, None)
 
-    async def _move(self, due: list[bytes], seconds: float) -> bool:
+    async def _move(self, due: list[bytes]) -> bool:
         """Move the jobs with the keys `due`. Return False if none was moved."""
         keys = self._keys
-        exist = [Field("version", keys.later + key.removeprefix(keys.later)) == 1 for key in due]
+        exist = [Field("version", keys.later + key.removeprefix(keys.later)) > 0 for key in due]
         moves = []
         for key in due:
             due_time, _, job = key.removeprefix(keys.later).partition(b"/")
@@ -130,7 +143,7 @@ class Schedule:
         batch = CommandBatch()
         write_txn(batch.submissions.add().txn, Txn(when=exist, then=moves))
         try:
-            response = await self._client.caller.command_on(keys.job, batch, TXN, seconds)
+            response = await self._client.caller.command_on(keys.job, batch, TXN, None)
         except LimitExceeded:
             if len(due) == 1:
                 raise
@@ -141,7 +154,7 @@ class Schedule:
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Move jobs when they become due, for as long as the calling take waits."""
-        if self._task is None or self._task.done():
+        if not _is_running(self._task):
             # The task serves all takes, so it must not keep the context of one.
             self._task = asyncio.create_task(self._follow(), context=Context())
         self._waiters += 1
@@ -158,7 +171,8 @@ class Schedule:
         while True:
             # Most waits are short, and end here without the cost of a second watch.
             await asyncio.sleep(self._seconds_until_check())
-            await self.check()
+            if check := self._current_check():
+                await asyncio.wait([check])
             try:
                 if self._revision:
                     await self._until_next_job()
@@ -181,10 +195,15 @@ class Schedule:
                 await until_put(self._client, later, end, self._revision)
 
 
+def _is_running(task: asyncio.Task[None] | None) -> bool:
+    """Return whether `task` can still finish. A client may outlive the event loop of its tasks."""
+    return task is not None and not task.done() and task.get_loop() is asyncio.get_running_loop()
+
+
 async def leader_time_ms(client: RecipeClient, keys: Keys, timeout: Duration | None) -> int:
     """Return the Unix time on the leader of the queue's partition, in milliseconds."""
     caller = client.caller
     query = Query()
     query.time.key = keys.later
-    route = caller.route(await caller.table("time", timeout), keys.later)
+    route = caller.route(await caller.table("put", timeout), keys.later)
     return (await caller.query(route, query, TIME, timeout)).now_us // 1000

@@ -294,7 +294,7 @@ class Queue:
 
     async def _now_ms(self, timeout: Duration | None) -> int:
         """Return the time from which the delay of a new job counts."""
-        await check_level(self._client, "delayed jobs", timeout)
+        await check_level(self._client, "delayed jobs", "put", timeout)
         return await leader_time_ms(self._client, self._keys, timeout)
 
     def _appends(self, value: bytes, due_ms: int | None) -> list[Put]:

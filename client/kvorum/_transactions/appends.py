@@ -1,14 +1,14 @@
 """The sequential puts with which a transaction appends jobs to queues."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 
 from kvorum._core.results import RECOVERED
 from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
 from kvorum._kv.new_jobs import AnyQueue, NewJob
-from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId, TransactionPart
+from kvorum_proto.command_pb2 import PENDING, CommandBatch, Put, TransactionId
 from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
 
 
@@ -30,16 +30,16 @@ async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> 
 
 
 async def until_appended(
-    caller: Caller, identity: TransactionId, parts: Mapping[int, TransactionPart], deadline: float
+    caller: Caller, identity: TransactionId, groups: Iterable[int], deadline: float
 ) -> None:
-    """Wait until the groups with shared appends have applied a committed transaction.
+    """Wait until `groups` have applied a committed transaction that has shared appends there.
 
     Otherwise, the application's next job could overtake those of the transaction. Errors are
     ignored, because the transaction has committed.
     """
     loop = asyncio.get_running_loop()
-    for group, part in parts.items():
-        is_pending = part.shares_appends and group != identity.primary
+    for group in groups:
+        is_pending = True
         attempts = 0
         with suppress(KvorumError):
             while is_pending and (seconds := deadline - loop.time()) > 0:

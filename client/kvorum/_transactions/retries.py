@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from kvorum._errors import KvorumError, Locked
 from kvorum._io.caller import Caller
 from kvorum._io.commit_budget import CommitBudget
+from kvorum._kv.jobs import Completion
 from kvorum._transactions.reservation import Reservation, hold_seconds_for
 from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
@@ -52,6 +53,8 @@ class Retries:
 
     def __init__(self, caller: Caller, timeout: float, *, may_reserve: bool = True) -> None:
         self.budget = CommitBudget(timeout)
+        self.returned_jobs: list[Completion] = []
+        """The jobs that failed attempts were to finish."""
         self._caller = caller
         self._may_reserve = may_reserve
         self._failures = 0

@@ -39,6 +39,7 @@ from kvorum._errors import (
     Compacted,
     Conflict,
     DeadlineExceeded,
+    DecodeError,
     InvalidRequest,
     KvorumError,
     LeaseLost,
@@ -105,7 +106,8 @@ NOTE_SECONDS_MAX = 1.0
 
 RETRIED = (Conflict, Locked, TransactionAborted)
 _UNRELATED_TO_READS = (*RETRIED, ClientClosed, LeaseLost, TimeoutError, Unavailable, UnknownOutcome)
-_TRANSIENT = (*RETRIED, ClientClosed, DeadlineExceeded, Unavailable)
+_ABOUT_THE_DATA = (DecodeError, NotAnInteger, OutOfBounds)
+"""The library's errors after which another delivery of a job would only fail again."""
 _USE_RUN_TRANSACTION = "run_transaction() retries automatically"
 
 Protocol: TypeAlias = Literal["2pc", "3pc"]
@@ -147,6 +149,8 @@ class Transaction:
         """Orders the writes of a blocking client's threads, and the start of the commit."""
         self._fences = fences
         self._completions: list[Completion] = []
+        self._returned: list[Completion] = [] if retries is None else retries.returned_jobs
+        """The jobs that this or an earlier attempt has failed to finish."""
         self._attempted: dict[int, TransactionPart] = {}
         """The reads and writes that this transaction tried to commit, by Raft group. Empty until
         the commit starts.
@@ -473,7 +477,7 @@ class Transaction:
 
         This implies `holding=job`. After the commit, leaving the job's block has no effect. After
         `UnknownOutcome`, the job is delivered again only if the transaction did not commit. After
-        an error that a retry could avoid, the job returns even if its block catches the error.
+        an error such as `Conflict`, the job returns even if its block catches the error.
 
         Args:
             job: A `Job` of the same client. Its block must enclose the commit.
@@ -553,14 +557,21 @@ class Transaction:
             raise
         for completion in self._completions:
             completion.is_committed = True
+        for completion in self._returned:  # this attempt may have chosen not to finish them
+            completion.failure = None
 
     def _return_jobs(self, error: BaseException) -> None:
         """Leave the jobs to their own blocks, because this transaction will never commit."""
         while self._completions:
             completion = self._completions.pop()
             completion.transactions -= 1
-            # An application that catches `OutOfBounds` or its own error has handled the job.
-            completion.failure = error if isinstance(error, _TRANSIENT) else None
+            self._returned.append(completion)
+        # An application that catches its own error, or one about the data, has handled the job.
+        failure = None
+        if isinstance(error, KvorumError) and not isinstance(error, _ABOUT_THE_DATA):
+            failure = error
+        for completion in self._returned:
+            completion.failure = failure
 
     async def _conclude(self) -> None:
         if self._parts.is_empty and not self._fences:
@@ -705,7 +716,10 @@ class Transaction:
                 coordinator.answered(await send_round(self._caller, messages, seconds))
         finally:
             send_last_message(self._caller, primary, coordinator.last_message())
-        await until_appended(self._caller, self._identity, parts, deadline)
+        # In two phases, the primary has applied its part before it responds.
+        unconfirmed = [group for group in parts if group != primary or protocol == "3pc"]
+        appending = [group for group in unconfirmed if parts[group].shares_appends]
+        await until_appended(self._caller, self._identity, appending, deadline)
 
 
 def _too_old(error: Compacted) -> Conflict:

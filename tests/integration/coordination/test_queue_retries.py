@@ -155,12 +155,12 @@ def test_commands_delay_list_retry_and_remove_jobs(cluster, capfdbinary):
     kvorum = Shell(cluster.endpoints, capfdbinary)
     failing = kvorum.json("queue", "push", "cli", "[red]\x1b")["job"]
     delayed = kvorum.json("queue", "push", "cli", "later", "--delay", "1h")["job"]
-    pop = ("queue", "pop", "cli", "--retry-delay", "10ms", "--deliveries-max", "2", "--", "false")
-    assert "released back" in kvorum(*pop, code=1)
-    assert "last delivery" in kvorum(*pop, code=1)
+    pop = ("queue", "pop", "cli", "--retry-delay", "10ms", "--deliveries-max", "2", "--")
+    assert "released back" in kvorum(*pop, "false", code=1)
+    assert "last delivery" in kvorum(*pop, "sh", "-c", "exit 143", code=143)
     first, second = kvorum.json("queue", "list", "cli")["jobs"]
     assert (first["job"], first["state"], second["state"]) == (failing, "failed", "delayed")
-    assert "exit code 1" in first["error"]
+    assert first["error"] == "ChildProcessError: exit code 143"
     listed = kvorum("queue", "list", "cli")
     assert "[red]\\x1b" in listed
     assert listed.endswith("0 waiting, 0 running, 1 delayed, 1 failed\n")
@@ -170,7 +170,7 @@ def test_commands_delay_list_retry_and_remove_jobs(cluster, capfdbinary):
     kvorum("queue", "remove", "cli", str(delayed), code=1)
 
     work = ("sh", "-c", "echo started; sleep 600")
-    with started(cluster.endpoints, *pop[:-1], *work) as stopped:
+    with started(cluster.endpoints, *pop, *work) as stopped:
         assert line_of(stopped) == "started"
     (job,) = kvorum.json("queue", "list", "cli")["jobs"]
     assert (job["state"], job["deliveries"]) == ("waiting", 0)

@@ -27,6 +27,7 @@ from kvorum._recipes.job_timer import TakeTimer
 from kvorum._transactions.appends import appends_of
 from kvorum_proto.command_pb2 import CommandBatch, Decide, Prepare
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
+from tests.simulator.world.scheduler import MILLISECOND
 
 SLACK = CHECK_SECONDS + 0.1
 
@@ -105,6 +106,69 @@ def test_only_a_cancellation_keeps_the_deliveries_of_a_job(error, expected):
     run_client(program)
 
 
+def test_time_limit_around_the_block_does_not_retry_a_job_forever():
+    async def hang(queue):
+        async with queue.take():
+            await asyncio.sleep(60)
+
+    async def program(kv):
+        queue = kv.queue("q", deliveries_max=2)
+        await queue.put("job")
+        for _ in range(3):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(hang(queue), 1)
+        assert await states(queue) == [(b"job", "failed", 2)]
+
+    run_client(program, partitions=1)
+
+
+@pytest.mark.parametrize("is_registered", [False, True])
+def test_cancelled_claim_does_not_count_a_delivery(is_registered):
+    async def program(kv):
+        outcomes = set()
+        for step in range(30):
+            queue = kv.queue(str(step))
+            await queue.put("job")
+            queue._deliveries._claims._expects_free_job = not is_registered
+            job = queue.take()
+            taking = asyncio.create_task(job.__aenter__())
+            await asyncio.sleep(step * 0.0007)
+            outcomes.add(taking.cancel())
+            with suppress(asyncio.CancelledError):
+                await taking
+                await job.__aexit__(None, None, None)
+            await asyncio.sleep(0.1)
+            assert await states(queue) in ([], [(b"job", "waiting", 0)])
+        assert outcomes == {True, False}
+
+    run_client(program, partitions=1)
+
+
+def test_delayed_job_arrives_over_a_slow_link():
+    async def program(process):
+        async with process.client(timeout=1) as kv:
+            await kv.queue("q").put("job", delay=1)
+            assert await consume(kv.queue("q"), timeout=10) == b"job"
+
+    run_processes(program, delay_min=70 * MILLISECOND)
+
+
+def test_attempt_that_finds_its_work_done_finishes_the_job_of_a_failed_attempt():
+    async def program(kv):
+        async def process(t):
+            if await t.get("done") is None:
+                t.finish(job)
+                await kv.put("done", "")
+
+        queue = kv.queue("q", deliveries_max=1)
+        await queue.put("job")
+        async with queue.take() as job:
+            await kv.run_transaction(process)
+        assert await states(queue) == []
+
+    run_client(program, partitions=1)
+
+
 def test_job_that_keeps_failing_without_options_logs_one_warning():
     class Log(list):
         def warning(self, message, *arguments):
@@ -175,11 +239,12 @@ def test_transaction_mixes_delayed_and_waiting_jobs(protocol):
     run_client(program)
 
 
-def test_next_put_does_not_overtake_the_jobs_of_a_transaction():
+@pytest.mark.parametrize("protocol", ["2pc", "3pc"])
+def test_next_put_does_not_overtake_the_jobs_of_a_transaction(protocol):
     async def program(kv):
         queues = [kv.queue(name) for name in "abcdef"]
         for number in range(0, 20, 2):
-            async with kv.transaction() as t:
+            async with kv.transaction(protocol=protocol) as t:
                 for queue in queues:
                     t.enqueue(queue, str(number))
             await asyncio.gather(*(queue.put(str(number + 1)) for queue in queues))
@@ -257,6 +322,22 @@ def test_caught_conflict_of_the_finishing_transaction_returns_the_job(options):
     run_client(program)
 
 
+def test_caught_loss_of_a_lock_returns_the_job_of_its_transaction():
+    async def program(kv):
+        queue, lock = kv.queue("q"), kv.lock("account")
+        await queue.put("job")
+        token = await lock.acquire()
+        async with queue.take() as job:
+            with suppress(LeaseLost):
+                async with kv.transaction(holding=lock) as t:
+                    t.finish(job)
+                    await kv.break_lock("account", token)
+        await lock.release()
+        assert await states(queue) == [(b"job", "waiting", 1)]
+
+    run_client(program)
+
+
 def test_timeout_of_a_take_never_counts_a_delivery():
     async def race(kv, delay):
         """Return whether a job that is put after `delay` was taken in time."""
@@ -329,6 +410,8 @@ def test_stalled_append_blocks_neither_producers_nor_consumers_but_the_size():
                 t.enqueue(kv.queue(name), "enqueued")
         taken = [await consume(queue, timeout=0) for _ in range(3)]
         assert taken == [b"older", b"newer", b"enqueued"]
+        assert await queue.clear() == 0
+        assert await queue.counts() == QueueCounts(0, 0, 0, 0, 0)
         assert now() - started < 1
         with pytest.raises((DeadlineExceeded, Locked)):
             await queue.size(timeout=1)
@@ -364,7 +447,9 @@ def test_stalled_finish_does_not_block_other_consumers():
             commit = await prepare(kv, queue, deletes, shares_appends=False)
             started = now()
             assert await consume(queue) == b"next"
-            assert now() - started < 0.1
+            with pytest.raises(DeadlineExceeded):
+                await consume(queue, timeout=0)
+            assert now() - started < 0.2
             await commit()
             completion.transactions += 1
 
