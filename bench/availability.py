@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from bench import stalls
 from bench.crowd import PASSWORD, put_fails
 from bench.large import Results
 from bench.ratios import Row
@@ -26,11 +27,13 @@ ROWS = (
     Row("kill-locks", "kill", 200, "password"),
     Row("slow-disk", "slow", 16, "certificate"),
     Row("hung-disk", "hung", 16, "certificate"),
+    Row("stuttering-disk", "stutter", 16, "certificate"),
+    Row("stalling-disk", "stall", 16, "certificate"),
     Row("cut-link", "cut", 16, "certificate"),
 )
 NAMES = ("n1", "n2", "n3")
 CLIENT_PROCESSES = 2
-SYNC_SECONDS = {"slow": 2, "hung": 3600}
+SYNC_MS = {"slow": 2000, "hung": 3_600_000}
 OBSERVATION_SECONDS = 12.0
 """Longer than the default TTL of a lock, and than the time after which accounts are stale."""
 NORMAL_SECONDS_MAX = 0.25
@@ -67,7 +70,7 @@ async def _run(directory: Path, row: Row, clients: int) -> dict[str, float]:
             net = stack.enter_context(network.network((*NAMES, "client")))
             network.enter(net.topology.namespace("client"))
             locations = [net.location(name) for name in NAMES]
-        elif row.operation in SYNC_SECONDS:
+        elif row.operation in SYNC_MS or row.operation in stalls.PATTERNS:
             preload = f"LD_PRELOAD={compile_library(SLOW_SYNCS, directory)}"
             locations = [
                 Location(one.address, ("env", preload, f"SYNC_DELAY={directory / name}.delay"))
@@ -94,12 +97,16 @@ async def _run(directory: Path, row: Row, clients: int) -> dict[str, float]:
                 link = leaders[0], next(name for name in leaders if name != leaders[0])
                 net.set(NetworkFaults(frozenset((link, link[::-1]))))
             else:
-                (directory / f"{leaders[1]}.delay").write_bytes(bytes(SYNC_SECONDS[row.operation]))
+                (directory / f"{leaders[1]}.delay").write_bytes(bytes(SYNC_MS[row.operation]))
 
         leaders: list[str] = []
         await eventually(are_leaders_spread, "every node leads a partition")
         writers = [await stack.enter_async_context(cluster.client(timeout=5)) for _ in users]
-        values = await _observe(writers, inject)
+        if pattern := stalls.PATTERNS.get(row.operation):
+            delay_file = directory / f"{leaders[1]}.delay"
+            values = await stalls.observe(cluster, writers, delay_file, pattern)
+        else:
+            values = await _observe(writers, inject)
         await asyncio.gather(*(kv.close() for kv in writers))
         return values
 

@@ -1,4 +1,4 @@
-/* Preload this library to delay each sync by as many seconds as the file $SYNC_DELAY has bytes. */
+/* Preload this library to delay each sync by as many milliseconds as the file $SYNC_DELAY has bytes. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <stdlib.h>
@@ -9,7 +9,10 @@ static int call_late(const char *name, int descriptor) {
     int (*real)(int) = dlsym(RTLD_NEXT, name);
     const char *path = getenv("SYNC_DELAY");
     struct stat delay;
-    if (path && stat(path, &delay) == 0) sleep(delay.st_size);
+    if (path && stat(path, &delay) == 0) {
+        sleep(delay.st_size / 1000);
+        usleep(delay.st_size % 1000 * 1000);
+    }
     return real(descriptor);
 }
 
