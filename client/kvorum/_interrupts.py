@@ -29,10 +29,10 @@ def is_interrupt(error: BaseException) -> bool:
         if isinstance(current, ExceptionGroup):
             related += current.exceptions
         # An interrupt that an outer frame has caught does not count: this code is its cleanup.
-        context = current.__context__
-        caught = None if context is None else context.__traceback__
-        if context is not None and caught is not None and caught.tb_frame in frames:
-            related.append(context)
+        for earlier in (current.__context__, current.__cause__):
+            caught = None if earlier is None else earlier.__traceback__
+            if earlier is not None and caught is not None and caught.tb_frame in frames:
+                related.append(earlier)
     return False
 
 

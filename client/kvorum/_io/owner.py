@@ -15,10 +15,11 @@ import gc
 import sys
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextvars import Context, ContextVar
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
-from typing import TypeVar
+from typing import Any, NamedTuple, TypeVar
 from weakref import ref
 
 from kvorum._io.loop_thread import calling_thread, is_for_thread
@@ -29,6 +30,13 @@ T = TypeVar("T")
 _recorded: ContextVar[tuple["ref[Owner]", ...]] = ContextVar("kvorum owners", default=())
 """The owners of the acquisitions in this context, including those before it was copied."""
 _blocking_caller: ContextVar["Owner | None"] = ContextVar("kvorum caller", default=None)
+
+
+class _PoolCall(NamedTuple):
+    """A call in a `ThreadPoolExecutor`. The references are weak, so its arguments can be freed."""
+
+    future: "ref[Future[object]]"
+    executor: object
 
 
 class Owner:
@@ -88,23 +96,23 @@ class Owner:
     def retire(self) -> None:
         """Let contexts forget this owner, because its acquisition has failed or was released."""
         self.is_retired = True
-        # A frame keeps the application's variables alive.
-        self.generator = None
-        self._pool_call = None
+        self.generator = None  # a frame keeps the application's variables alive
 
     def has_left_pool(self) -> bool:
         """Return whether this owner was a submitted call that has returned.
 
         Its thread and that thread's context then serve other callers.
         """
-        frame = self._pool_call
-        if frame is None:
+        if self._pool_call is None:
             return False
-        try:
-            frame.clear()
-        except RuntimeError:  # the frame is still running
+        future = self._pool_call.future()
+        return future is None or future.done()
+
+    def is_in_other_pool(self, other: "Owner") -> bool:
+        """Return whether both owners were submitted calls, but to different executors."""
+        if self._pool_call is None or other._pool_call is None:
             return False
-        return True
+        return self._pool_call.executor != other._pool_call.executor
 
     def shares_generator(self, caller: "Owner") -> bool:
         return self.generator is not None and self.generator is caller.generator
@@ -132,13 +140,25 @@ def _application_frames() -> list[FrameType]:
     return frames
 
 
-def _pool_call(frames: list[FrameType]) -> FrameType | None:
-    """Return the frame of the `ThreadPoolExecutor` call, unless that has a context of its own."""
+def _pool_call(frames: list[FrameType]) -> _PoolCall | None:
+    """Return the submitted call that `frames` belong to, unless it has a context of its own."""
     # An unfinished generator would swallow a signal handler's exception when it is finalized.
     for frame in frames:
-        if _module_of(frame) == "concurrent.futures.thread":
-            return frame if _is_in_thread_context() else None
+        if frame.f_code.co_qualname == "_WorkItem.run" and frame.f_back is not None:
+            future = getattr(_variable(frame, "self"), "future", None)
+            # The callbacks of a finished future also run in this frame.
+            if not isinstance(future, Future) or future.done() or not _is_in_thread_context():
+                return None
+            return _PoolCall(ref(future), _variable(frame.f_back, "executor_reference"))
     return None
+
+
+def _variable(frame: FrameType, name: str) -> Any:
+    variables = frame.f_locals
+    value = variables.get(name)
+    if type(variables) is dict:  # before Python 3.13, a copy that would keep the values alive
+        variables.clear()
+    return value
 
 
 def _is_in_thread_context() -> bool:

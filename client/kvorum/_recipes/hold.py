@@ -49,6 +49,10 @@ class Hold:
         """Return whether `caller` may be related to this hold only by the chance of a pool."""
         return self.owner.has_left_pool() and not self.owner.shares_generator(caller)
 
+    def is_ambiguous(self, caller: Owner) -> bool:
+        """Return whether a pool may have given this hold's thread to a rival, after a loss."""
+        return self.is_anonymous(caller) and self.lock.has_rival(self)
+
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
         """Return whether the owner of this disowned hold makes the call `caller` inside it."""
         # Without a release, the hold lasts until the function that acquired it returns or calls
@@ -98,10 +102,16 @@ class LockState:
         holds = [hold for hold in list(self.holds) if not (hold.is_released or hold.is_block)]
         return [hold for hold in holds if hold.disowned_at in (None, self.acquisitions)]
 
-    def has_rivals(self) -> bool:
-        """Return whether a lost holder and a valid one may both be using this object."""
-        holds = [*self.claimed(), *self.releasable()]
-        return len({hold.contender.is_held for hold in holds}) > 1
+    def has_rival(self, hold: Hold) -> bool:
+        """Return whether a call that seems to come from `hold` may come from another holder.
+
+        That needs a lost holder and a valid one. If each has its own executor, they never meet.
+        """
+        for other in (*self.claimed(), *self.releasable()):
+            is_opposite = other.contender.is_held != hold.contender.is_held
+            if is_opposite and not other.owner.is_in_other_pool(hold.owner):
+                return True
+        return False
 
     def match_releases(self) -> list[Hold]:
         """Return the holds that `unmatched_releases` must have ended, and subtract their number.
@@ -161,6 +171,10 @@ class Holds:
     def related(self, caller: Owner) -> list[Hold]:
         """Return the holds that `caller` owns, or has inherited with a copy of their context."""
         holds = [hold for owner in recorded_owners() if (hold := self.by_owner.get(owner))]
+        # A generator's hold moves with it, and does not stay with the pool thread that started it.
+        holds = [
+            hold for hold in holds if not (hold.owner.generator and hold.owner.has_left_pool())
+        ]
         if caller.generator is None:
             return holds
         others = [hold for hold in holds if not hold.owner.shares_generator(caller)]

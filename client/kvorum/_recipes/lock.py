@@ -124,6 +124,7 @@ class Lock:
         caller = Owner.of_caller()
         hold = own_hold(self._related(caller), caller)
         if hold is None:
+            self._warn_if_hidden(caller)
             return False
         if hold.contender.is_held:
             return True
@@ -132,6 +133,15 @@ class Lock:
             hold.guard.reset(hold.contender.loss)
             self._client.holds.disown(hold)
         return False
+
+    def _warn_if_hidden(self, caller: Owner) -> None:
+        for hold in self._client.holds.related(caller):
+            if hold.lock is self._state and hold.contender.is_held and hold.is_ambiguous(caller):
+                warn_application(
+                    f"{self._name} was lost and acquired again in an executor, so 'owned' cannot "
+                    "identify its holder and it stays held until both holders release it; use one "
+                    "Lock object for each acquisition"
+                )
 
     @property
     def remaining(self) -> float:
@@ -504,7 +514,12 @@ class Lock:
     async def _exit_block(self, error: BaseException | None) -> KvorumError | None:
         """Release the hold of the caller's block, and return the exception for its loss."""
         self._client.caller.connections.check_loop()
-        hold = self._exiting(Owner.of_caller())
+        candidates = self._exiting(Owner.of_caller())
+        unreleased = [hold for hold in candidates if not hold.is_released]
+        if len({hold.contender.is_held for hold in unreleased}) > 1:
+            loss = await self._exit_after_loss(unreleased)
+            return None if error else loss
+        hold = next(iter(candidates), None)
         if hold is not None and hold.is_released:
             self._client.holds.remove(hold)
             hold = hold.successor
@@ -518,19 +533,29 @@ class Lock:
             return hold.guard.failure(reason)
         return failure
 
+    async def _exit_after_loss(self, candidates: list[Hold]) -> KvorumError:
+        """Count an exit that may be that of a lost block or of its successor's, like a release."""
+        lost = next(hold for hold in candidates if not hold.contender.is_held)
+        failure = lost.guard.failure(lost.contender.loss())
+        for hold in candidates:
+            if hold.is_block:
+                hold.guard.exit(None)
+                hold.is_block = False
+        self._state.unmatched_releases += 1
+        await self._release()
+        return failure
+
     # --- The caller's hold ---
 
     def _related(self, caller: Owner) -> list[Hold]:
         holds = self._client.holds.related(caller)
         holds = [hold for hold in holds if hold.lock is self._state and not hold.is_released]
-        # A pool may give a lost holder the thread that has acquired the lock for its successor.
-        if any(hold.is_anonymous(caller) for hold in holds) and self._state.has_rivals():
-            return [hold for hold in holds if not hold.is_anonymous(caller)]
-        return holds
+        return [hold for hold in holds if not hold.is_ambiguous(caller)]
 
     def _related_blocks(self, caller: Owner) -> list[Hold]:
         holds = self._client.holds.related(caller)
-        return [hold for hold in holds if hold.lock is self._state and hold.is_block]
+        blocks = [hold for hold in holds if hold.lock is self._state and hold.is_block]
+        return [hold for hold in blocks if hold.is_released or not hold.is_ambiguous(caller)]
 
     def _own_under(self, prefix: bytes, caller: Owner) -> Hold | None:
         """Return the caller's hold in the wait queue `prefix`, through any `Lock` object."""
@@ -541,20 +566,20 @@ class Lock:
             holds = [hold for hold in holds if not hold.is_anonymous(caller)]
         return own_hold(holds, caller)
 
-    def _exiting(self, caller: Owner) -> Hold | None:
-        """Return the hold of the block that `caller` exits."""
+    def _exiting(self, caller: Owner) -> list[Hold]:
+        """Return the hold of the block that `caller` exits, or all that may be that hold."""
         blocks = self._related_blocks(caller)
         # After `ExitStack.push(lock)`, the exit releases a hold that came from `acquire`.
         acquired = [hold for hold in self._related(caller) if not hold.is_disowned]
         if own := own_hold(blocks, caller) or own_hold(acquired, caller):
-            return own
+            return [own]
         if blocks:
-            return blocks[-1]
+            return blocks[-1:]
         blocks = [hold for hold in self._state.holds if hold.is_block]
         alike = [hold for hold in blocks if hold.owner.uses_stack == caller.uses_stack]
         candidates = alike or blocks or self._state.claimed()
         self._warn_if_ambiguous(candidates)
-        return next(iter(candidates), None)
+        return candidates
 
     def _presumed(self) -> Hold | None:
         """Return the hold that the properties describe."""
@@ -573,7 +598,8 @@ class Lock:
             return holds[0]
         # A write that has outlived its block must not borrow the hold of the next thread or task.
         remedy = "let it pass lock.fence, or in a generator yield the value after 'as'"
-        if len(holds) > 1 or not holds[0].owner.shares_thread_or_task(caller):
+        is_in_thread = holds[0].owner.shares_thread_or_task(caller)
+        if len(holds) > 1 or not is_in_thread or holds[0].is_ambiguous(caller):
             raise LockLost(
                 f"{self._name} is held by another thread or task, so nothing was written; to write "
                 f"for that holder, {remedy}"

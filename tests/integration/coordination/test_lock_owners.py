@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import functools
+import operator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 
@@ -94,13 +95,16 @@ def acquire_in_function(lock):
 def test_pool_thread_of_the_successor_does_not_lend_its_hold(blocking, is_wrapped, is_same_thread):
     lock = blocking.lock("pooled")
     acquire = functools.partial(acquire_in_function, lock) if is_wrapped else lock.acquire
-    with ThreadPoolExecutor(1) as pool, ThreadPoolExecutor(1) as other:
-        blocking.break_lock("pooled", (pool if is_same_thread else other).submit(acquire).result())
+    with ThreadPoolExecutor(1) as pool:
+        token = pool.submit(acquire).result() if is_same_thread else in_other_thread(acquire)
+        blocking.break_lock("pooled", token)
         pool.submit(acquire).result()
         with pytest.raises(LockLost):
             pool.submit(in_copied_context, blocking.put, "k", "late", holding=lock).result()
         with pytest.raises(LockLost):
             pool.submit(blocking.put, "k", "late", holding=lock).result()
+        with pytest.warns(UserWarning, match="'owned' cannot identify"):
+            assert not pool.submit(lambda: lock.owned).result()
         with pytest.warns(UserWarning, match="several acquisitions"):
             pool.submit(lock.release).result()
         assert lock.locked()
@@ -160,6 +164,73 @@ def test_block_entered_in_a_pool_does_not_lend_its_hold_after_a_loss(blocking):
             pool.submit(blocking.put, "k", "late", holding=lock).result()
         pool.submit(list, successor).result()
     assert blocking.get("k").value == b"successor"
+    lock.release()
+
+
+def test_other_thread_of_the_same_pool_does_not_lend_its_hold(blocking):
+    lock = blocking.lock("two threads")
+
+    def acquire_first():
+        token = lock.acquire()
+        blocking.break_lock("two threads", token)
+        # This thread is busy, so the pool starts its second one.
+        pool.submit(lock.acquire).result()
+        with pytest.raises(LockLost):
+            pool.submit(blocking.put, "k", "late", holding=lock).result()
+
+    with ThreadPoolExecutor(2) as pool:
+        pool.submit(acquire_first).result()
+    with pytest.warns(UserWarning, match="several acquisitions"):
+        lock.release()
+    lock.release()
+    assert not lock.locked()
+
+
+def test_workers_with_an_executor_each_own_their_holds_after_a_loss(blocking):
+    lock = blocking.lock("dedicated")
+    with ThreadPoolExecutor(1) as broken, ThreadPoolExecutor(1) as successor:
+        blocking.break_lock("dedicated", broken.submit(acquire_in_function, lock).result())
+        successor.submit(acquire_in_function, lock).result()
+        with pytest.raises(LockLost):
+            broken.submit(blocking.put, "k", "late", holding=lock).result()
+        assert not broken.submit(lambda: lock.owned).result()
+        assert successor.submit(lambda: lock.owned).result()
+        successor.submit(lock.release).result()
+    assert not lock.locked()
+
+
+@pytest.mark.parametrize("run", [operator.call, in_copied_context])
+def test_exit_in_a_pool_after_a_loss_keeps_both_holds_until_the_second_exit(blocking, run):
+    lock = blocking.lock("exited")
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(run, lock.__enter__).result()
+        blocking.break_lock("exited", lock.holder().token)
+        pool.submit(run, lock.__enter__).result()
+        for is_last in (False, True):
+            with pytest.raises(LockLost):
+                pool.submit(run, blocking.put, "k", "late", holding=lock).result()
+            with pytest.warns(UserWarning, match="several acquisitions"), pytest.raises(LockLost):
+                pool.submit(run, lock.__exit__, None, None, None).result()
+            assert lock.locked() != is_last
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_generator_in_a_pool_keeps_its_hold_to_itself_until_it_is_dropped(blocking, reentrant):
+    lock = blocking.lock("streamed", reentrant=reentrant)
+
+    def stream():
+        with lock:
+            yield
+
+    with ThreadPoolExecutor(1) as pool:
+        chunks = stream()
+        pool.submit(next, chunks).result()
+        assert not pool.submit(lambda: lock.owned).result()
+        assert not pool.submit(lock.acquire, timeout=0.01).result()
+        with pytest.raises(InvalidRequest, match="'with' block"):
+            pool.submit(lock.release).result()
+    del chunks
+    assert lock.acquire(timeout=20)
     lock.release()
 
 

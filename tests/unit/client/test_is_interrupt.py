@@ -52,3 +52,16 @@ def test_function_with_same_decorator_as_handler_is_not_interrupt(call_as_handle
         logged(fail)()
     assert is_interrupt(from_handler.value)
     assert not is_interrupt(from_function.value)
+
+
+def test_error_that_an_interrupt_has_caused_is_an_interrupt(call_as_handler):
+    def work():
+        try:
+            call_as_handler(fail)
+        except LookupError as error:
+            saved = error
+        raise ValueError from saved
+
+    with pytest.raises(ValueError, match=r"^$") as raised:
+        work()
+    assert is_interrupt(raised.value)
