@@ -260,10 +260,10 @@ class Dispatcher:
             if route.target is None and route.has_work():
                 route.search_at = now
         if self.has_costly_dials:
-            self._cancel_spare_dials()
+            self._cancel_spare_dials(set(named.values()))
         return None
 
-    def _cancel_spare_dials(self) -> None:
+    def _cancel_spare_dials(self, leaders: set[str]) -> None:
         """Close the slow connection attempts that a search has left behind, if it has succeeded.
 
         A node skips the handshake of a closed connection. After a failover, that leaves more CPU
@@ -274,7 +274,11 @@ class Dispatcher:
             if route.has_work() and not (route.trusted and is_connected):
                 return
         for link in map(self.directory.link, self.addresses()):
-            if link.state is LinkState.OPENING and link.is_passed_over:
+            if (
+                link.state is LinkState.OPENING
+                and link.is_passed_over
+                and link.address not in leaders
+            ):
                 link.unwanted = True
 
     def broken(self, link: Link, reason: str, now: float) -> None:

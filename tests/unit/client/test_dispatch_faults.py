@@ -264,6 +264,16 @@ def test_tls_client_cancels_its_second_dial_only_if_it_has_reached_the_leader(fi
     assert cancelled == (["n3:1"] if first_to_open == setup.leader else [])
 
 
+def test_new_tls_client_keeps_its_slow_dial_to_the_leader():
+    setup = Setup()
+    setup.dispatcher.has_costly_dials = True
+    setup.get(timeout=30)
+    setup.pass_time(0.6)
+    setup.dispatcher.route(GROUP).queries.clear()  # as if only the first hello had been awaited
+    setup.open("n2:1")
+    assert not setup.links[setup.leader].unwanted
+
+
 def test_failed_calls_do_not_accumulate_or_keep_their_errors_during_outage() -> None:
     setup = Setup()
     outcomes = [start(timeout=0.1) for start in (setup.get, setup.put) * 10]
