@@ -13,12 +13,15 @@ from itertools import pairwise
 from kvorum_proto.wire.backup_file import ItemsBlock
 from kvorum_server.kv.sessions.lease import TIMESTAMP_INTERVAL_MS
 from tests.archive_model.workload import ACCOUNTS, BALANCE
+from tests.simulator.scenarios.process_cluster import QUIET_CONFIG
 from tests.simulator.world.scheduler import MILLISECOND
 
 COMMIT_US = 30 * MILLISECOND
 """A write is dated when it is proposed or prepared, at most this long before it is applied."""
-RESTART_US = TIMESTAMP_INTERVAL_MS * MILLISECOND
-"""After a restart, leases continue from the last log entry, which is at most this old."""
+RESTART_US = (TIMESTAMP_INTERVAL_MS + QUIET_CONFIG.tick_ms) * MILLISECOND
+"""After a restart, leases continue from the last log entry, which is at most this old. The leader
+checks the interval only at its ticks.
+"""
 VALUE_BYTES_MAX = 100
 TRANSFERS = "transfers"
 
