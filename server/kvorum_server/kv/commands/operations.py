@@ -242,7 +242,7 @@ class Operations:
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
             raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {revoke.lease} does not exist")
-        if whole and lease.keys > min(budget.keys_left, budget.direct_keys_left):
+        if whole and lease.keys > budget.keys_left:
             raise Rejection(
                 ErrorCode.RANGE_TOO_LARGE,
                 "the lease has too many keys to be revoked inside a txn; revoke it separately",
@@ -289,7 +289,7 @@ class Operations:
                 raise locked()
             keys = free
         budget.keys_left -= len(keys)
-        budget.direct_keys_left -= len(keys)
+        budget.direct_keys_left = max(0, budget.direct_keys_left - len(keys))
         # An earlier range of the txn has counted these keys. They are deleted now, so that later
         # operations do not find the lease.
         counted = sum(map(sweep.covers, keys)) if sweep.pending else 0

@@ -287,10 +287,18 @@ def test_resumed_sweep_keeps_its_step_size():
     assert harness.machine.unfinished
 
 
-def test_ranges_and_leases_of_a_txn_share_one_step():
+@pytest.mark.parametrize("deleted", [0, STEP_KEYS_MAX, LARGE - 1])
+def test_txn_revokes_a_lease_beyond_one_step(deleted):
     harness = filled(LARGE, lease=7, level=8, config=RAISED)
-    revoke = Submission(txn=Txn(success=[Operation(lease_revoke={"lease": 7})]))
-    assert harness.do(revoke).error.code == ErrorCode.RANGE_TOO_LARGE
+    first = DeleteRange(key=b"k", range_end=b"k%05d" % deleted, previous=True)
+    operations = [Operation(delete_range=first), Operation(lease_revoke={"lease": 7})]
+    result = harness.do(Submission(txn=Txn(success=operations)))
+    assert result.txn.results[1].lease_revoke.deleted == LARGE - deleted
+    assert harness.keys(ALL) == []
+
+
+def test_ranges_of_a_txn_share_one_step():
+    harness = filled(LARGE, lease=7, level=8, config=RAISED)
     bounds = (b"k", b"k00600"), (b"k00600", b"k01004")
     halves = [DeleteRange(key=key, range_end=end, previous=True) for key, end in bounds]
     operations = [*(Operation(delete_range=half) for half in halves), Operation(range=ALL)]
