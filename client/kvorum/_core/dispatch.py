@@ -44,7 +44,7 @@ from kvorum._operations import REQUEST_BYTES_CEILING, REQUEST_BYTES_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import PartitionTable, ServerFrame, ServerHello
 from kvorum_proto.net.endpoints import Endpoint
-from kvorum_proto.wire.rules import rule_of
+from kvorum_proto.wire.rules import EXPIRY_LAG, rule_of
 
 SWEEP_SECONDS = 0.050
 """The interval between deadline checks. A timer per call would cost more than the call."""
@@ -538,6 +538,8 @@ class Dispatcher:
         route = call.route
         if route.target is link:
             route.probe_sent_at = 0.0
+        if _may_release_sequence(call, error):
+            call.start_over(error)  # otherwise the delayed writes would fill the session's window
         match error.code:
             case wire.NOT_LEADER | wire.UNAVAILABLE | wire.WRONG_GROUP | wire.UNCERTAIN:
                 self.directory.redirect(route, link, error, now)
@@ -680,6 +682,15 @@ def _is_session_full(call: Request, error: wire.Error) -> bool:
     A session stores the results of recent writes for retries, up to `session_bytes_max` bytes.
     """
     return rule_of(error) == "session_bytes_max" and not call.promise.done()
+
+
+def _may_release_sequence(call: Request, error: wire.Error) -> bool:
+    """Return whether `call` must wait for expiry, and cannot have been applied."""
+    return (
+        error.rule == EXPIRY_LAG
+        and isinstance(call, CommandCall)
+        and not (call.maybe_applied or call.promise.done())
+    )
 
 
 def _is_follower_read(call: Request) -> bool:

@@ -2,6 +2,7 @@
 
 from kvorum_proto.command_pb2 import INVALID_REQUEST, LIMIT_EXCEEDED, Error
 
+EXPIRY_LAG = "expiry_lag"
 DUPLICATE_KEY = "duplicate_key"
 TOKEN_EXPIRED = "the token has expired: log in again"
 """The message by which clients recognize this routine end of a stream."""

@@ -629,11 +629,11 @@ class KvMachine:
             return self._with_range_limit(rejection.result())
 
     def _waits_for_expiry(self, query: Query) -> bool:
-        # A full disk pauses expiry, but reads must continue.
+        # A full disk pauses expiry, and stops the log if no checkpoint fits. Reads must continue.
         return (
             self._format >= OVERDUE_KEYS_FORMAT
             and query.consistency != Query.STALE
-            and not self.pacing.is_paused
+            and not self.pacing.is_active
         )
 
     def _read_txn(self, query: Query, log_time: int) -> Result:

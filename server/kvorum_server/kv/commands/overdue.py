@@ -96,7 +96,8 @@ def named_keys(request: Submission | Query | Operation, arm: str | None) -> set[
     if arm == "txn":
         keys = {one.key for one in body.compares[:] if is_single_key(one.key, one.range_end)}
         operations = body.success[:] + body.failure[:]
-    elif arm in ("prepare", "decide"):
+    elif arm in ("prepare", "decide", "validate"):
+        # A transaction reads at a past revision, so only its validation finds an overdue key.
         keys, operations = {read.key for read in body.part.reads[:]}, body.part.writes[:]
     for operation in operations:
         keys |= named_keys(operation, operation.WhichOneof("operation"))

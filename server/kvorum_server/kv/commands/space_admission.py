@@ -174,6 +174,11 @@ class DeletePacing:
             self.revision = 0
 
     @property
+    def is_active(self) -> bool:
+        """Whether deletes run in steps, because this node or every quorum has a full disk."""
+        return self._step_bytes > 0
+
+    @property
     def is_paused(self) -> bool:
         """Whether deletes must wait."""
         return self.revision > 0 or self._is_step_over()

@@ -1,8 +1,10 @@
 """Slows down the writers of new keys with a TTL while expiry lags.
 
-Each new key adds to the *debt* of its connection, and a connection with too much debt gets BUSY.
-Two expired keys cancel the debt of one new key, so the backlog shrinks. Connections share this
-credit equally, so a bulk writer does not delay a client that writes a few keys.
+Each new key adds to the *debt* of an account, and an account with too much debt gets BUSY. Two
+expired keys cancel the debt of one new key, so the backlog shrinks. Accounts share this credit
+equally, so a bulk writer does not delay a client that writes a few keys. A connection has one
+account for commands with one new key and one for larger commands, so that neither kind can starve
+the other.
 
 This module only decides which commands enter the log. It never affects how they are applied.
 """
@@ -10,6 +12,7 @@ This module only decides which commands enter the log. It never affects how they
 from typing import Final
 
 from kvorum_proto.command_pb2 import BUSY, Error, Operation, Submission
+from kvorum_proto.wire.rules import EXPIRY_LAG
 from kvorum_server.kv.versions.mvcc import Versions
 
 LAG_MS_MAX: Final = 1000
@@ -21,6 +24,7 @@ SLOW_DOWN: Final = Error(
     code=BUSY,
     message="keys with a ttl are written faster than they expire; try again shortly",
     retry_after_ms=50,
+    rule=EXPIRY_LAG,
 )
 
 
@@ -31,9 +35,10 @@ class TtlPacing:
 
     def __init__(self, versions: Versions) -> None:
         self._versions = versions
-        self._debts: dict[int, float] = {}
+        self._debts: dict[tuple[int, bool], float] = {}
+        """By account: the connection, and whether the commands have several new keys."""
         self._debt_max = 0.0
-        """The limit for all connections together, or 0 while writers are not slowed down."""
+        """The limit for all accounts together, or 0 while writers are not slowed down."""
 
     @property
     def is_active(self) -> bool:
@@ -52,13 +57,13 @@ class TtlPacing:
         """Reduce the debts after an expiry of `expired` leases."""
         left, debts = expired / EXPIRED_PER_NEW_KEY, self._debts
         # The smallest debts come first, so that their unused shares go to the others.
-        ascending = sorted([(debt, connection) for connection, debt in debts.items()])
-        for position, (debt, connection) in enumerate(ascending):
+        ascending = sorted([(debt, account) for account, debt in debts.items()])
+        for position, (debt, account) in enumerate(ascending):
             share = left / (len(ascending) - position)
             if debt <= share:
-                del debts[connection]
+                del debts[account]
             else:
-                debts[connection] = debt - share
+                debts[account] = debt - share
             left -= min(debt, share)
 
     def admit(self, submission: Submission, connection: int) -> Error | None:
@@ -66,25 +71,26 @@ class TtlPacing:
         keys = self._new_keys(submission, submission.WhichOneof("command"))
         if not keys:
             return None
-        debt, debt_max = self._debts.get(connection, 0.0), self._debt_max / max(1, len(self._debts))
-        # A single key may exceed the limit, so that it passes the bulk writes of its own client.
-        if debt >= (2 * debt_max if keys == 1 else debt_max):
+        account = (connection, keys > 1)
+        debt, debt_max = self._debts.get(account, 0.0), self._debt_max / max(1, len(self._debts))
+        # While a cross-partition transaction waited here, its other partitions would stay locked.
+        holds_locks = submission.HasField("prepare") or bool(submission.decide.participants)
+        if debt >= debt_max and not holds_locks:
             return SLOW_DOWN
-        self._debts[connection] = debt + keys
+        self._debts[account] = debt + keys
         return None
 
     def _new_keys(self, step: Submission | Operation, arm: str | None) -> int:
         """Return how many keys with a TTL `step` may add."""
-        operations: list[Operation] = []
         if arm in ("put", "increment"):
             write = getattr(step, arm)
             # A hot counter or a refreshed key is cached. Admission must not wait for the disk.
             return int(write.ttl_ms != 0 and not self._versions.has_cached_lease(write.key))
         if arm == "txn":
-            operations = step.txn.success[:] + step.txn.failure[:]
-        elif arm in ("prepare", "decide"):
-            command = getattr(step, arm)
-            # The participants of a delayed decision would keep their locks.
-            if arm == "prepare" or not command.participants:
-                operations = command.part.writes[:]
+            return max(self._total(step.txn.success[:]), self._total(step.txn.failure[:]))
+        if arm in ("prepare", "decide"):
+            return self._total(getattr(step, arm).part.writes[:])
+        return 0
+
+    def _total(self, operations: list[Operation]) -> int:
         return sum([self._new_keys(one, one.WhichOneof("operation")) for one in operations])

@@ -1,6 +1,8 @@
 """Requests expire the overdue keys that they name, and writers slow down while expiry lags."""
 
 import asyncio
+import itertools
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
@@ -97,6 +99,15 @@ def test_stale_past_range_and_earlier_reads_do_not_wait():
         assert group.read(Query(get=Get(key=b"a"), **options)).get.item.value == b"7"
 
 
+def test_get_on_a_full_disk_does_not_wait_for_expiry():
+    group = with_key()
+    group.stamp = DEADLINE
+    group.machine.pacing.update(0)
+    assert group.read(GET).get.item.value == b"7"
+    group.machine.pacing.update(None)
+    assert group.read(GET).error.code == BUSY
+
+
 def test_named_keys_include_both_branches_of_nested_txns():
     inner = wire.Txn(failure=[wire.Operation(delete=wire.Delete(key=b"b"))])
     txn = wire.Txn(success=[wire.Operation(put=Put(key=b"a"))], failure=[wire.Operation(txn=inner)])
@@ -134,11 +145,24 @@ def test_writers_share_half_the_rate_of_expiry():
 def test_bulk_writer_does_not_block_other_writes():
     pacing = lagging(100).machine.ttl_pacing
     assert admitted_keys(pacing, 1, 10) == 50
-    assert admitted_keys(pacing, 1, 1) == 50
+    assert admitted_keys(pacing, 1, 1) == 25
     grant = Submission(lease_grant=wire.LeaseGrant(ttl_ms=1000))
     for command in grant, Submission(put=Put(key=b"k")), Submission(put=Put(key=b"5", ttl_ms=9)):
         assert pacing.admit(command, 1) is None
     assert pacing.admit(Submission(put=Put(key=b"k", ttl_ms=1000)), 2) is None
+
+
+def test_txn_is_charged_for_its_larger_branch():
+    pacing, puts = lagging(100).machine.ttl_pacing, [wire.Operation(put=Put(key=b"k", ttl_ms=9))]
+    txn = Submission(txn=wire.Txn(success=puts * 5, failure=puts * 10))
+    assert [pacing.admit(txn, 1) is None for _ in range(6)] == [True] * 5 + [False]
+
+
+def test_prepare_is_charged_but_not_rejected():
+    pacing = lagging(100).machine.ttl_pacing
+    part = wire.TransactionPart(writes=[wire.Operation(put=Put(key=b"k", ttl_ms=9))] * 50)
+    assert [pacing.admit(prepare(part), 1) for _ in range(2)] == [None, None]
+    assert admitted_keys(pacing, 1, 2) == 0
 
 
 def test_few_overdue_keys_do_not_slow_down_writers():
@@ -165,3 +189,77 @@ def test_keys_and_leases_expire_on_time_behind_a_backlog():
             assert await kv.count(prefix="bulk/") > 100
 
     run_processes(program, config=SLOW_EXPIRY)
+
+
+def test_read_only_transaction_that_read_an_overdue_key_is_retried():
+    async def read(transaction):
+        await transaction.get("user")
+        return await transaction.get("token")
+
+    async def program(process):
+        async with process.client() as kv:
+            await asyncio.gather(*(kv.put(f"bulk/{one}", "", ttl=1) for one in range(200)))
+            await kv.put("token", "", ttl=1)
+            await asyncio.sleep(1.5)
+            assert await kv.run_transaction(read) is None
+            assert await kv.count(prefix="bulk/") > 100
+
+    run_processes(program, config=SLOW_EXPIRY)
+
+
+@asynccontextmanager
+async def paced_writers(kv, count, size=1, tag=""):
+    """Make expiry lag, and run `count` tasks that write `size` new keys with a TTL at a time."""
+    numbers = itertools.count()
+
+    async def write():
+        while True:
+            puts = [kvorum.Put(f"{tag}new/{next(numbers)}", "", ttl=600) for _ in range(size)]
+            await kv.txn(then=puts, timeout=600)
+
+    await asyncio.gather(*(kv.put(f"{tag}bulk/{one}", "", ttl=1) for one in range(400)))
+    await asyncio.sleep(2.5)
+    tasks = [asyncio.create_task(write()) for _ in range(count)]
+    try:
+        await asyncio.sleep(1)
+        yield
+        assert await kv.count(prefix=f"{tag}bulk/") > 100
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+
+@pytest.mark.parametrize(("paced_size", "size"), [(1, 2), (2, 1)])
+def test_paced_writes_do_not_starve_writes_of_another_size(paced_size, size):
+    async def program(process):
+        async with process.client() as kv, paced_writers(kv, 20, paced_size):
+            puts = [kvorum.Put(f"other/{one}", "", ttl=600) for one in range(size)]
+            await kv.txn(then=puts, otherwise=puts, timeout=0.04)  # too short for a retry
+
+    run_processes(program, config=SLOW_EXPIRY)
+
+
+def test_paced_client_does_not_keep_other_partitions_locked():
+    async def program(process):
+        async with process.client() as kv:
+            table = await kv._caller.table("test", 5)
+            tags = {table.group_of(b"{%d}" % one): f"{{{one}}}" for one in range(20)}
+            async with paced_writers(kv, 20, 2, tags[2]), kv.transaction(timeout=0.3) as t:
+                for key in "abc":  # the partition with the most writes decides
+                    t.put(tags[1] + key, "")
+                for key in "ab":
+                    t.put(tags[2] + key, "", ttl=600)
+
+    run_processes(program, config=SLOW_EXPIRY, partitions=2)
+
+
+def test_paced_writes_do_not_fill_the_session_window():
+    async def program(process):
+        async with process.client() as kv, paced_writers(kv, 40):
+            for _ in range(3):
+                await kv.put("plain", "", timeout=0.3)
+            async with kv.lock("lock", ttl=30, timeout=0.3):
+                pass
+
+    run_processes(program, config=replace(SLOW_EXPIRY, session_window=16))
