@@ -33,6 +33,7 @@ from kvorum_server.storage.data_directory import (
     check_owner,
     check_state_not_empty,
     dismiss_corruption,
+    lost_spaces,
     make_state_directory,
     mark_state_corrupt,
     open_log,
@@ -56,6 +57,7 @@ from kvorum_server.storage.lost_state import (
     awaiting_snapshot,
     irreplaceable,
     is_readable,
+    spaces_without_state,
     stored_meta,
     take_back,
     without_states,
@@ -173,7 +175,8 @@ def open_state(
         elif group is not None:
             raise StateBeyondRepair(damage, group) from damage
         else:
-            found(damage, quarantine_state(config.data, damage))
+            lost = spaces_without_state(recovered.replicas)
+            found(damage, quarantine_state(config.data, damage, lost))
             return _open(config, without_states(recovered), quarantines=[])
     except OSError as error:
         raise DirectoryUnusable(str(config.data), error.strerror or str(error)) from error
@@ -233,7 +236,7 @@ def _open(
                     contextlib.suppress(EngineDamage, OSError),
                     mirrored(quarantine, config.data) as old,
                 ):
-                    recovered = take_back(old, engine, recovered)
+                    recovered = take_back(old, engine, recovered, lost_spaces(quarantine))
         manager = ReplicaManager(
             config=config, engine=engine, recovered=recovered, randomness=random.SystemRandom()
         )

@@ -144,7 +144,7 @@ def force_new_cluster(
         replicas = {**survivor_state.held, **survivor_state.recreated}
         records += recovery(old, survivor_state.survivor, replicas, new_cluster_id, revision)
         write_records(disk, records)
-    write_lost_nodes(data, survivor_state.others)
+        write_lost_nodes(data, survivor_state.others)
     return (
         f"this node is the first one of the new cluster {new_cluster_id.hex()}; start it with its "
         "previous options, check its data, then add other nodes with empty directories: kvorum "

@@ -26,7 +26,7 @@ def partition_of(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica
 
 
 def rows_at(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica, index: int) -> Overlay:
-    """Return the rows of `replica` after the entry `index`, which it has not applied yet."""
+    """Return the rows of `replica` after the whole entry `index`, including its sweep."""
     overlay = Overlay(engine)
     shortened = replace(replica, entries=replica.entries[: index - replica.log_start[0]])
     if replica.group == CATALOG_GROUP:
@@ -58,7 +58,14 @@ def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica
 
 
 def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
+    _finish_entry(machine)
     for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
         if entry.index in replica.skipped:
             entry = replace(entry, kind=EntryKind.NO_OP, payload=b"")
         machine.apply(entry)
+        _finish_entry(machine)
+
+
+def _finish_entry(machine: StateMachine) -> None:
+    while machine.unfinished:
+        machine.continue_entry()

@@ -2,8 +2,9 @@
 
 A group's rows come from the most advanced copy, in a current or quarantined database of this node
 or of another one (a *donor*). Replicas have equal rows at equal log indexes, so the other copies
-fill its holes after they have been brought to that index in memory. The result is built in a
-temporary database, and nothing else changes until ``Salvage.install``.
+are brought to that index in memory. An intact one is then used whole, and otherwise they fill each
+other's holes. The result is built in a temporary database, and nothing else changes until
+``Salvage.install``.
 """
 
 import tempfile
@@ -11,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
@@ -29,6 +31,7 @@ from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import (
     ENGINE_FILE,
     STATE_DIRECTORY,
+    lost_spaces,
     make_state_directory,
     quarantine_state,
     recorded_corruption,
@@ -40,7 +43,9 @@ from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.lost_state import (
     has_whole_log,
     is_in_log,
+    is_readable,
     rows_of,
+    spaces_without_state,
     store_rows,
     stored_meta,
 )
@@ -54,7 +59,7 @@ from kvorum_server.storage.record import (
 )
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.rows import HIDDEN, SWEEP, DamagedRows, MetaRow, Table
+from kvorum_server.storage.rows import HIDDEN, RENEWED, SWEEP, DamagedRows, MetaRow, Table
 from kvorum_server.storage.state_files import mirrored_with_repairs
 from kvorum_server.types import CATALOG_GROUP, EntryKind, GroupId, HardState, SnapshotMeta
 
@@ -62,6 +67,10 @@ REMEDY = (
     "nothing was changed; name other nodes' directories with --also, choose another surviving "
     "node, or restore a backup"
 )
+
+KEYS_SHOWN_MAX = 20
+
+_REPLACED = "`kvorum-server recover` has replaced this state"
 
 _UNEVEN_TABLES = (Table.META, Table.HISTORY, Table.EVENT, Table.VALUE)
 """The tables that differ between replicas, because each deletes compacted rows at its own pace."""
@@ -74,6 +83,15 @@ class _Copy:
     engine: Engine
     replica: RecoveredReplica
     meta: MetaRow
+    contradiction: str
+    """The recorded error of the database if it was not a failed read. Rows may then be wrong."""
+
+
+class _Rows(NamedTuple):
+    """The rows of a copy at some log index, without an unfinished sweep."""
+
+    source: RowSource
+    space: int
 
 
 @contextmanager
@@ -90,7 +108,10 @@ def salvaged(
         for donor in dict.fromkeys(path.resolve() for path in donors):
             if donor == data.resolve():
                 continue
-            _, log = stack.enter_context(stopped_node(donor))
+            try:
+                _, log = stack.enter_context(stopped_node(donor))
+            except ToolError as error:
+                raise ToolError(f"cannot use --also {donor}, so omit it: {error}") from None
             donor_bootstrap = Bootstrap.FromString(log.reading.state.bootstrap or b"")
             if donor_bootstrap.cluster_id != bootstrap.cluster_id:
                 raise ToolError(f"{donor} belongs to another cluster than {data}; check --also")
@@ -133,13 +154,15 @@ def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
             engine = stack.enter_context(mirrored_with_repairs(directory))
         except EngineDamage:
             continue
+        # A database can still have the rows of a state that has diverged.
+        is_current = directory.name == STATE_DIRECTORY
+        lost = spaces_without_state(check.replicas) if is_current else lost_spaces(directory)
+        error = recorded_corruption(directory)
+        contradiction = "" if EngineDamage.is_message(error) or error == _REPLACED else error
         for replica in check.replicas.values():
-            # A current database can still have the rows of a state that has diverged.
-            if replica.state_lost and directory.name == STATE_DIRECTORY:
-                continue
-            meta = stored_meta(engine, replica.space)
+            meta = None if replica.space in lost else stored_meta(engine, replica.space)
             if meta is not None and is_in_log(meta, replica):
-                copies.append(_Copy(engine, replica, meta))
+                copies.append(_Copy(engine, replica, meta, contradiction))
     return copies
 
 
@@ -154,6 +177,7 @@ class Salvage:
         self._check = check
         self._bootstrap = bootstrap
         self._records: list[Record] = []
+        self._lost_spaces = spaces_without_state(check.replicas)
         self._scratch_space = 1 + max(
             (replica.space for replica in check.replicas.values()), default=0
         )
@@ -163,15 +187,13 @@ class Salvage:
 
         Raise ToolError if no valid state results.
         """
-        earlier_losses = len(self.losses)
         # A complete log is replayed, which needs no stored row.
         is_replayed = has_whole_log(replica) and has_whole_log(newest)
-        meta = None if is_replayed else self._assemble(replica, copies)
-        has_lost_rows = len(self.losses) > earlier_losses
+        meta, is_whole = (None, True) if is_replayed else self._assemble(replica, newest, copies)
         rebuilt = self._adopt(replica, meta)
         if _recency(newest) > _recency(rebuilt):
             rebuilt = self._extend(rebuilt, meta, newest)
-        if has_lost_rows:
+        if not is_whole:
             self._report_replayed_keys(rebuilt)
         findings = Findings()
         RowCheck(self.engine, rebuilt, findings).run(lambda _: None)
@@ -222,19 +244,23 @@ class Salvage:
         return replace(replica, hard_state=hard_state, entries=applied + entries)
 
     def _report_replayed_keys(self, replica: RecoveredReplica) -> None:
-        """Name the keys whose commands run again on a state that lacks rows.
+        """Name the keys whose commands run again on a state that lacks rows or its history.
 
-        The log has no outcomes. A command that meets a lost key can get another one, which shifts
-        the later revisions and so fails later comparisons of other keys.
+        The log has no outcomes. A command that needs a lost row can get another outcome, which
+        shifts the later revisions and so fails later comparisons of other keys.
         """
         keys: set[bytes] = set()
         for entry in replica.entries[replica.checkpoint_index - replica.log_start[0] :]:
             if entry.kind is EntryKind.COMMANDS:
                 for command in parse_batch(entry.payload):
                     keys.update(_keys_in(command))
-        if keys:
-            names = ", ".join(repr(key.decode(errors="backslashreplace")) for key in sorted(keys))
-            self.losses.append(f"group {replica.group}: possibly the latest writes to {names}")
+        names = [repr(key.decode(errors="backslashreplace")) for key in sorted(keys)]
+        if len(names) > KEYS_SHOWN_MAX + 1:
+            rest = names[KEYS_SHOWN_MAX:]
+            names[KEYS_SHOWN_MAX:] = [f"and {len(rest)} more keys from {rest[0]} to {rest[-1]}"]
+        if names:
+            shown = ", ".join(names)
+            self.losses.append(f"group {replica.group}: possibly the latest writes to {shown}")
 
     def install(self, disk: FileDisk) -> list[Record]:
         """Move the states into the node's database. Return the records that make them count.
@@ -244,8 +270,8 @@ class Salvage:
         replicas = self._check.replicas.values()
         state = self._data / STATE_DIRECTORY
         if state.is_dir() and any(state.iterdir()):
-            reason = recorded_corruption(state) or "`kvorum-server recover` has replaced this state"
-            quarantine_state(self._data, EarlierDamage(reason))
+            reason = recorded_corruption(state) or _REPLACED
+            quarantine_state(self._data, EarlierDamage(reason), self._lost_spaces)
         # Only now, because a node deletes the rows of lost states from its current database.
         write_records(disk, [StateLost(replica.group, replica.replica) for replica in replicas])
         make_state_directory(self._data, self._check.reading.state.identity)
@@ -254,62 +280,106 @@ class Salvage:
                 store_rows(engine, replica.space, rows_of(self.engine, replica.space))
         return list(self._records)
 
-    def _assemble(self, replica: RecoveredReplica, copies: list[_Copy]) -> MetaRow:
-        """Store the best state of `replica` that `copies` allow, and return its meta row."""
+    def _assemble(
+        self, replica: RecoveredReplica, newest: RecoveredReplica, copies: list[_Copy]
+    ) -> tuple[MetaRow, bool]:
+        """Store the best state of `replica` that `copies` allow.
+
+        Return its meta row, and whether it has all its rows and its history.
+        """
         group, space = replica.group, replica.space
+        latest = self._latest_of(replica, copies)
+        copies = [copy for copy in copies if copy is latest or not copy.contradiction]
+        base, *peers = self._rows_at(latest, copies)
+        merge = _Merge(base, peers)
+        store_rows(self.engine, space, merge.rows())
+        holes = [_moved(hole, base.space, space) for hole in merge.holes]
+        if group == CATALOG_GROUP:
+            if holes:
+                raise ToolError(f"part of the cluster's members and users is unreadable; {REMEDY}")
+            return latest.meta, True
+        if not holes and not any(touches(merge.gaps, base.space, t) for t in _UNEVEN_TABLES):
+            return latest.meta, True
+        if touches(holes, space, Table.META):
+            self._complete_meta(group, base, space)
+        if is_in_log(latest.meta, newest):
+            self._replay_rest(space, newest, copies)
+        self._make_consistent(group, space, holes)
+        return stored_meta(self.engine, space) or latest.meta, False
+
+    def _latest_of(self, replica: RecoveredReplica, copies: list[_Copy]) -> _Copy:
+        """Return the most advanced usable copy. One with a contradiction is the last resort."""
         usable = [
             copy
             for copy in copies
             if is_in_log(copy.meta, replica) or copy.meta.index > replica.checkpoint_index
         ]
         if not usable:
-            raise ToolError(f"the state of group {group} is lost on this node; {REMEDY}")
-        base = max(usable, key=lambda copy: copy.meta.index)
-        merge = _Merge(base, self._peers_of(base, copies))
-        store_rows(self.engine, space, merge.rows())
-        holes = [_moved(hole, base.replica.space, space) for hole in merge.holes]
-        if group == CATALOG_GROUP:
-            if holes:
-                raise ToolError(f"part of the cluster's members and users is unreadable; {REMEDY}")
-        elif holes or any(touches(merge.gaps, base.replica.space, t) for t in _UNEVEN_TABLES):
-            self._complete_meta(base, space, holes)
-            self._make_consistent(group, space, holes)
-        return base.meta
-
-    def _peers_of(self, base: _Copy, copies: list[_Copy]) -> list[tuple[RowSource, int]]:
-        """Return the rows and the space of each other copy, at the index of `base`."""
-        peers: list[tuple[RowSource, int]] = []
-        for copy in copies:
-            if copy is base:
-                continue
-            if copy.meta.index == base.meta.index:
-                peers.append((copy.engine, copy.replica.space))
-                continue
-            for log in (copy.replica, base.replica):
-                if is_in_log(copy.meta, log) and is_in_log(base.meta, log):
-                    replica = replace(log, space=copy.replica.space)
-                    with suppress(EngineDamage, DamagedRows):  # an entry needs an unreadable row
-                        rows = rows_at(copy.engine, self._bootstrap, replica, base.meta.index)
-                        peers.append((rows, replica.space))
-                    break
-        return peers
-
-    def _complete_meta(self, base: _Copy, space: int, holes: list[Hole]) -> None:
-        """Fetch the meta rows in `holes` one by one, which avoids the files that lack them."""
-        if touches(holes, space, Table.META):
-            for suffix in (b"", HIDDEN, LIMITS_ROW, SWEEP):
-                try:
-                    row = base.engine.get(MetaRow.key(base.replica.space) + suffix)
-                except EngineDamage:
-                    raise ToolError(
-                        f"the settings of group {base.replica.group} are unreadable; {REMEDY}"
-                    ) from None
-                self.engine.write({MetaRow.key(space) + suffix: row})
-        # The rest of a large delete is appended to its events, which are about to be discarded.
-        if self.engine.get(MetaRow.key(space) + SWEEP) is not None:
-            raise ToolError(
-                f"group {base.replica.group} was damaged during a large delete; {REMEDY}"
+            raise ToolError(f"the state of group {replica.group} is lost on this node; {REMEDY}")
+        latest = max(usable, key=lambda copy: (not copy.contradiction, copy.meta.index))
+        if latest.contradiction:
+            self.losses.append(
+                f"group {replica.group}: possibly any data, because its only copy is in a database "
+                f"that had the error {latest.contradiction!r}"
             )
+        return latest
+
+    def _rows_at(self, latest: _Copy, copies: list[_Copy]) -> list[_Rows]:
+        """Return the rows of each copy that can reach the index of `latest`, the best first."""
+        found: list[_Rows] = []
+        for copy in [latest, *(copy for copy in copies if copy is not latest)]:
+            with suppress(EngineDamage, DamagedRows):  # an entry needs an unreadable row
+                if rows := self._advanced(copy, latest):
+                    if is_readable(*rows):
+                        return [rows]
+                    found.append(rows)
+        if not found:
+            raise ToolError(
+                f"group {latest.replica.group} was damaged during a large delete, or its settings "
+                f"are unreadable; {REMEDY}"
+            )
+        return found
+
+    def _advanced(self, copy: _Copy, latest: _Copy) -> _Rows | None:
+        """Return the rows of `copy` at the index of `latest`, or None if no log leads there."""
+        space, index = copy.replica.space, latest.meta.index
+        if copy.meta.index == index and copy.engine.get(MetaRow.key(space) + SWEEP) is None:
+            return _Rows(copy.engine, space)
+        for log in (copy.replica, latest.replica):
+            if (
+                copy.meta.index <= index
+                and is_in_log(copy.meta, log)
+                and is_in_log(latest.meta, log)
+            ):
+                replica = replace(log, space=space)
+                return _Rows(rows_at(copy.engine, self._bootstrap, replica, index), space)
+        return None
+
+    def _complete_meta(self, group: GroupId, base: _Rows, space: int) -> None:
+        """Fetch the meta rows one by one, which avoids the files that lack them."""
+        for suffix in (b"", HIDDEN, LIMITS_ROW, RENEWED):
+            try:
+                row = base.source.get(MetaRow.key(base.space) + suffix)
+            except EngineDamage:
+                raise ToolError(f"the settings of group {group} are unreadable; {REMEDY}") from None
+            self.engine.write({MetaRow.key(space) + suffix: row})
+
+    def _replay_rest(self, space: int, log: RecoveredReplica, copies: list[_Copy]) -> None:
+        """Advance `space` to the end of `log`, if a copy can read every row that the entries need.
+
+        The entries then have their original outcomes, which may depend on the history.
+        """
+        for copy in copies:
+            if not is_in_log(copy.meta, log):
+                continue
+            replica = replace(log, space=copy.replica.space)
+            try:
+                rows = rows_at(copy.engine, self._bootstrap, replica, last_entry(log).index)
+            except (EngineDamage, DamagedRows):
+                continue
+            prefix = space_prefix(space)
+            self.engine.write({prefix + key[SPACE_BYTES:]: row for key, row in rows.changes()})
+            return
 
     def _make_consistent(self, group: GroupId, space: int, holes: list[Hole]) -> None:
         state = PartialState(self.engine, space, holes)
@@ -322,7 +392,7 @@ class Salvage:
 class _Merge:
     """The rows of `base`, with its holes filled from `peers`."""
 
-    def __init__(self, base: _Copy, peers: list[tuple[RowSource, int]]) -> None:
+    def __init__(self, base: _Rows, peers: list[_Rows]) -> None:
         self._base = base
         self._peers = peers
         self.gaps: list[Hole] = []
@@ -332,9 +402,9 @@ class _Merge:
 
     def rows(self) -> Iterator[Row]:
         """Yield the rows, and then set the two lists."""
-        space = self._base.replica.space
+        space = self._base.space
         yield from readable_rows(
-            self._base.engine, space_prefix(space), space_prefix(space + 1), self.gaps
+            self._base.source, space_prefix(space), space_prefix(space + 1), self.gaps
         )
         self.holes = self.gaps
         for peer, peer_space in self._peers:

@@ -5,6 +5,7 @@ written, and a corrupt log is rejected unchanged. All records of one operation g
 atomic write.
 """
 
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -31,7 +32,7 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
     """
     if not (data / LOG_DIRECTORY).is_dir():
         raise ConfigError(f"{data} is not the data directory of a node: it has no {LOG_DIRECTORY}/")
-    with closing(FileDisk(data / LOG_DIRECTORY)) as disk:
+    with closing(FileDisk(data / LOG_DIRECTORY)) as disk, _keeping_owner(data):
         findings = Findings()
         check = LogCheck(findings, [])
         check.run(disk, lambda done, count: None)
@@ -48,6 +49,31 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
                 "this directory; check --data"
             )
         yield disk, check
+
+
+@contextmanager
+def _keeping_owner(data: Path) -> Iterator[None]:
+    """Give the files that root creates in `data` to the owner of the log, who runs the node."""
+    owner = (data / LOG_DIRECTORY).stat()
+    if os.geteuid() != 0 or owner.st_uid == 0:
+        yield
+        return
+    earlier = {inode for _, _, inode in _files_of_root(data)}
+    try:
+        yield
+    finally:
+        for directory, name, inode in _files_of_root(data):
+            if inode not in earlier:
+                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=directory, follow_symlinks=False)
+
+
+def _files_of_root(data: Path) -> Iterator[tuple[int, str, int]]:
+    """Yield the open directory, the name and the inode of everything that root owns in `data`."""
+    for _, directories, files, directory in os.fwalk(data.resolve()):
+        for name in directories + files:
+            status = os.stat(name, dir_fd=directory, follow_symlinks=False)
+            if status.st_uid == 0:
+                yield directory, name, status.st_ino
 
 
 def write_records(disk: FileDisk, records: Sequence[Record]) -> None:

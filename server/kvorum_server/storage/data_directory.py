@@ -13,7 +13,7 @@ import errno
 import os
 import re
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -38,6 +38,8 @@ from kvorum_server.types import NodeId
 LOG_DIRECTORY = "log"
 STATE_DIRECTORY = "state"
 DAMAGE_FILE = "damage.txt"
+LOST_FILE = "lost-spaces.txt"
+"""Lists the spaces of a quarantined database that must not be used."""
 UNCONFIRMED_FILE = "unconfirmed-damage.txt"
 """An earlier DAMAGE_FILE, whose error did not recur when the node read its whole state."""
 IDENTITY_FILE = "identity.txt"
@@ -388,9 +390,20 @@ def state_quarantines(data: Path) -> list[Path]:
     return [path for _, path in sorted(found, reverse=True) if (path / ENGINE_FILE).exists()]
 
 
-def quarantine_state(data: Path, damage: StorageError) -> Path:
+def lost_spaces(quarantine: Path) -> set[int]:
+    """Return the spaces that were already unusable when the database moved to `quarantine`."""
+    path = quarantine / LOST_FILE
+    with _usable(quarantine):
+        content = path.read_bytes() if path.exists() else b""
+    return {int(number) for number in re.findall(rb"\d+", content)}
+
+
+def quarantine_state(data: Path, damage: StorageError, lost: Collection[int]) -> Path:
     """Move the files of the closed, corrupt RocksDB database into a quarantine directory, and
     return that directory. Raise OSError if a file cannot be written or moved.
+
+    `lost` lists the spaces of the replicas that have already lost their state. Their rows may be
+    readable but wrong, and afterwards the log cannot distinguish them from the others.
 
     The database's directory is normally renamed. If it is a mount point, the files move into a
     subdirectory of it instead. The node keeps its id, and gets new data from its peers (see
@@ -398,6 +411,8 @@ def quarantine_state(data: Path, damage: StorageError) -> Path:
     """
     mark_state_corrupt(data, damage)
     state = data / STATE_DIRECTORY
+    if lost:
+        write_durably(state / LOST_FILE, "".join(f"{space}\n" for space in lost).encode())
     number = 1
     while any((parent / _state_quarantine_name(number)).exists() for parent in (data, state)):
         number += 1

@@ -15,7 +15,7 @@ for one. Each later start takes back the states that it can read there (``take_b
 ``kvorum-server recover`` salvages the others.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from kvorum_server.storage.engine import SPACE_BYTES, Engine, RowSource, space_prefix
@@ -85,20 +85,31 @@ def awaiting_snapshot(recovered: Recovered) -> list[RecoveredReplica]:
     return [replica for replica in replicas if replica.state_lost and not has_whole_log(replica)]
 
 
-def take_back(old: Engine, engine: Engine, recovered: Recovered) -> Recovered:
+def spaces_without_state(replicas: Mapping[GroupId, RecoveredReplica]) -> list[int]:
+    """Return the spaces whose rows, if any remain, must not be used."""
+    return [replica.space for replica in replicas.values() if replica.state_lost]
+
+
+def take_back(
+    old: Engine, engine: Engine, recovered: Recovered, lost: Collection[int] = ()
+) -> Recovered:
     """Copy to `engine` each awaited state that is readable in the quarantined database `old`.
 
-    Return `recovered` with those replicas restored.
+    Skip the spaces in `lost`. Return `recovered` with the other replicas restored.
     """
     replicas = dict(recovered.replicas)
     records = list(recovered.unwritten)
     for replica in awaiting_snapshot(recovered):
-        meta = stored_meta(old, replica.space)
+        meta = None if replica.space in lost else stored_meta(old, replica.space)
         if meta is None or not is_in_log(meta, replica) or not is_readable(old, replica.space):
             continue
-        store_rows(engine, replica.space, rows_of(old, replica.space))
-        replicas[replica.group] = replace(replica, checkpoint_index=meta.index, state_lost=False)
-        records.append(StateRebuilt(replica.group, replica.replica, replica.space, meta.index))
+        # With a new space, `old` no longer matches if the state check later rejects this state.
+        space = 1 + max([*engine.spaces(), *(one.space for one in replicas.values())])
+        store_rows(engine, space, rows_of(old, replica.space))
+        replicas[replica.group] = replace(
+            replica, space=space, checkpoint_index=meta.index, state_lost=False
+        )
+        records.append(StateRebuilt(replica.group, replica.replica, space, meta.index))
     return replace(recovered, replicas=replicas, unwritten=tuple(records))
 
 

@@ -88,6 +88,10 @@ class Overlay:
             changed.reverse()
         return _merge([(key, self._rows[key]) for key in changed], below, reverse)
 
+    def changes(self) -> list[tuple[bytes, bytes | None]]:
+        """Return the buffered rows. A value of None is a deletion."""
+        return list(self._rows.items())
+
     def flush(self) -> None:
         """Write all buffered changes to the storage engine atomically, and empty the buffer."""
         if self._rows:

@@ -9,18 +9,28 @@ import random
 import re
 import shutil
 import signal
+from contextlib import closing
 
 import pytest
 
 from kvorum import KvorumError, problems_of
+from kvorum_proto.command_pb2 import CommandBatch, DeleteRange, Put, Range, Submission
 from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_server.config import Config
+from kvorum_server.kv.machine import KvMachine
 from kvorum_server.offline import ToolError
+from kvorum_server.offline.log_check import last_entry
 from kvorum_server.offline.new_cluster import force_new_cluster
-from kvorum_server.offline.replay import partition_of
+from kvorum_server.offline.replay import partition_of, rows_at
 from kvorum_server.offline.salvage import salvaged
-from kvorum_server.offline.stopped_node import stopped_node
+from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import verify
+from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.record import EntriesAppended, StateLost
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import Table, escape, table_prefix
 from kvorum_server.storage.state_files import intact_bytes
+from kvorum_server.types import Entry, EntryKind
 from tests.kit.cluster import Cluster, eventually, running_cluster
 
 OPTIONS = ("--checkpoint-bytes", "64KiB", "--log-tail-entries", "2", "--memtable-bytes", "256KiB")
@@ -252,9 +262,176 @@ async def test_salvage_names_the_keys_whose_commands_run_again(single):
     node.start()
     async with single.client() as kv:
         await kv.put("balance", "1")
+        await kv.put(KEYS[100], "needs the unreadable row")
     node.kill()
     flip(node.data, KEYS[100])
     assert "possibly the latest writes to 'balance'" in recover(node.data, may_lose_rows=True)
+
+
+def log_entry(data, *submissions):
+    """Append an entry to the log of group 1 on a stopped node."""
+    payload = CommandBatch(submissions=submissions).SerializeToString()
+    with stopped_node(data) as (disk, check):
+        replica = check.replicas[1]
+        last = last_entry(replica)
+        entry = Entry(
+            last.index + 1, last.term, EntryKind.COMMANDS, last.stamp, last.level, payload
+        )
+        write_records(disk, [EntriesAppended(1, replica.replica, (entry,))])
+
+
+def apply_log(data, last_entry_is):
+    """Apply the log of group 1. Its last entry ends up "unapplied", "unfinished" or "finished"."""
+    with stopped_node(data) as (_, check), closing(RocksEngine(data / "state", Config())) as engine:
+        replica = check.replicas[1]
+        last = last_entry(replica)
+        bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
+        rows_at(engine, bootstrap, replica, last.index - 1).flush()
+        overlay = Overlay(engine)
+        machine = KvMachine(space=replica.space, overlay=overlay, config=Config(), group=1)
+        if last_entry_is != "unapplied":
+            machine.apply(last)
+            assert machine.unfinished
+        while last_entry_is == "finished" and machine.unfinished:
+            machine.continue_entry()
+        overlay.flush()
+        engine.flush()
+
+
+def salvaged_values(data, keys, donors=()):
+    """Return the losses of a salvage, and the current row of each of `keys` that then exists."""
+    with stopped_node(data) as (_, check):
+        bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
+        with salvaged(data, check, bootstrap, donors) as salvage:
+            replica = check.replicas[1]
+            rows = rows_at(salvage.engine, bootstrap, replica, last_entry(replica).index)
+            found = {key: rows.get(current_row(replica, key)) for key in keys}
+            return salvage.losses, {key: row for key, row in found.items() if row is not None}
+
+
+def current_row(replica, key):
+    return table_prefix(replica.space, Table.CURRENT) + escape(key.encode())
+
+
+@pytest.mark.parametrize(
+    ("own", "other"),
+    [("finished", "unapplied"), ("finished", "unfinished"), ("unfinished", "unapplied")],
+)
+def test_salvage_during_a_large_delete_deletes_all_its_keys(single, tmp_path, own, other):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    log_entry(data, *(Submission(put=Put(key=b"a%d" % number)) for number in range(1000)))
+    delete = DeleteRange(key=b"a", range_end=KEYS[200].encode(), atomic=True)
+    log_entry(data, Submission(delete_range=delete))
+    shutil.copytree(data, donor)
+    apply_log(data, own)
+    apply_log(donor, other)
+    flip(data, KEYS[100])
+    if own == "finished":
+        flip(donor, KEYS[350])
+    losses, rows = salvaged_values(data, KEYS, [donor])
+    assert (losses, list(rows)) == ([], KEYS[200:])
+
+
+@pytest.mark.parametrize("is_readable", [True, False])
+async def test_salvage_keeps_or_names_a_write_that_reads_the_history(single, is_readable):
+    (node,) = single.nodes
+    node.start()
+    async with single.client() as kv:
+        past = (await kv.put("a", "")).revision
+        await kv.put_many(dict.fromkeys(KEYS, "new"))
+    stop(single)
+    submission = Submission()
+    read = KEYS[301 if is_readable else 101].encode()
+    submission.txn.success.add(range=Range(key=read, revision=past))
+    submission.txn.success.add(put=Put(key=b"paid"))
+    log_entry(node.data, submission)
+    flip(node.data, KEYS[101])
+    if is_readable:
+        recover(node.data)
+        node.start()
+        async with single.client() as kv:
+            assert await kv.get("paid")
+    else:
+        with pytest.raises(ToolError, match=r"latest writes to .*'paid'.*--accept-loss"):
+            recover(node.data)
+
+
+def test_salvage_names_a_bounded_number_of_replayed_keys(single):
+    data = single.nodes[0].data
+    log_entry(data, *(Submission(put=Put(key=key.encode())) for key in KEYS))
+    flip(data, KEYS[100])
+    losses, _ = salvaged_values(data, [])
+    assert losses[-1].endswith("'key 019', and 380 more keys from 'key 020' to 'key 399'")
+
+
+def reject_state(data):
+    """Change a value in the state of group 1, and record that the state check has noticed."""
+    with stopped_node(data) as (disk, check):
+        replica = check.replicas[1]
+        with closing(RocksEngine(data / "state", Config())) as engine:
+            key = current_row(replica, KEYS[50])
+            engine.write({key: engine.get(key)[:-5] + b"WRONG"})
+            engine.flush()
+        write_records(disk, [StateLost(1, replica.replica)])
+
+
+async def test_rejected_state_is_not_used_again_after_a_quarantine(tmp_path):
+    async with running_cluster(tmp_path, options=OPTIONS) as cluster:
+        await fill(cluster)
+        await cluster.caught_up()
+        stop(cluster)
+        first, second, third = cluster.nodes
+
+        async def is_rebuilding_after_start(node):
+            node.start()
+            await eventually(lambda: cluster.status(node), "the node has started")
+            groups = (await cluster.status(node)).groups
+            stop(cluster)
+            return next(group.rebuilding for group in groups if group.group == 1)
+
+        reject_state(first.data)
+        for node in (first, second):
+            # With both markers, the node quarantines its state although it is readable.
+            for name in ("damage.txt", "unconfirmed-damage.txt"):
+                (node.data / "state" / name).write_text("cannot read the state in s: Corruption\n")
+            assert await is_rebuilding_after_start(node)
+        assert await is_rebuilding_after_start(first)
+        assert not await is_rebuilding_after_start(second)
+        reject_state(second.data)
+        assert await is_rebuilding_after_start(second)
+
+        with pytest.raises(ToolError, match="the state of group 1 is lost"):
+            recover(first.data, donors=[second.data])
+        losses, rows = salvaged_values(first.data, [KEYS[50]], [third.data])
+        assert (losses, rows[KEYS[50]][-5:]) == ([], value_of(KEYS[50])[-5:])
+
+
+def test_state_with_a_contradiction_is_used_only_as_a_reported_last_resort(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    shutil.copytree(data, donor)
+    (data / "state/damage.txt").write_text("no event row holds revision 7\n")
+    (data / "state").rename(data / "quarantine-state-1")
+    assert "no event row holds revision 7" in salvaged_values(data, [])[0][-1]
+    assert salvaged_values(data, [], [donor])[0] == []
+
+
+def test_donor_with_a_corrupt_log_is_named(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    shutil.copytree(data, donor)
+    for segment in donor.glob("log/*.wal"):
+        segment.write_bytes(b"corrupt" + segment.read_bytes()[7:])
+    with pytest.raises(ToolError, match=f"--also {re.escape(str(donor))}, so omit it"):
+        recover(data, donors=[donor])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change the owner of a file")
+def test_salvage_as_root_keeps_the_owner_of_the_directory(single):
+    data = single.nodes[0].data
+    flip(data, KEYS[100])
+    for path in data.rglob("*"):
+        os.chown(path, 1234, 1234)
+    recover(data, may_lose_rows=True)
+    assert {path.stat().st_uid for path in data.rglob("*")} == {1234}
 
 
 async def test_salvage_can_be_repeated_after_a_failed_move(single, monkeypatch):
