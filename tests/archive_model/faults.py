@@ -18,6 +18,7 @@ from kvorum._archive.objects import show_nothing
 from kvorum._archive.segment_file import SegmentReader
 from kvorum._archive.store import Damaged, DirectoryStore, StoreFailed
 from tests.archive_model.evidence import Evidence, Save
+from tests.archive_model.workload import SPREAD_SECONDS
 from tests.simulator.world.scheduler import SECOND
 
 CLOCK_ERRORS = (0.7, 1.5, 1.5, 5, 5, 15, 30, 90, 3600, 7 * 86_400)
@@ -112,6 +113,16 @@ class Followers:
 
         self.running.append((self._site.spawn(follow), stop))
 
+    async def save_once(self):
+        """Run a further follower that receives SIGTERM immediately, and so saves an idle time."""
+
+        async def save(kv):
+            await (await self._connect(kv)).finish()
+
+        process = self._site.spawn(save)
+        while not process.has_ended:
+            await asyncio.sleep(0.1)
+
     async def _connect(self, kv):
         while True:
             try:
@@ -150,6 +161,8 @@ class Faults:
         self._restart_us = math.inf
         self.was_leader_clock_set = False
         self.counts = Counter()
+        self.save_times = []
+        """The exact times of some saves. A restore treats each like the latest state."""
 
     async def disturb_followers(self, rounds):
         chance, followers = self._chance, self._followers
@@ -173,7 +186,7 @@ class Faults:
     async def disturb_others(self, rounds):
         faults = [
             *(self._restart_node, self._return_to_snapshot, self._set_clock, self._set_clock),
-            *(self._compact, self._throttle, self._damage),
+            *(self._compact, self._throttle, self._damage, self._restart_idle_node),
         ]
         # Few kinds of faults per seed make their rare combinations more frequent.
         faults = self._chance.sample(faults, self._chance.choice((1, 2, 3, len(faults))))
@@ -195,16 +208,34 @@ class Faults:
 
     async def _restart_node(self, snapshot=None):
         async with self._workload.turn:
-            start_us = self._begin("node killed")
-            self._site.kill_node()
-            await asyncio.sleep(self._chance.choice((0.5, 3, 25)))
-            if snapshot:
-                disk, states, self._workload.recipes = snapshot
-                self._history.return_to(states)
-                self._site.mount(disk)
-            self._site.start_node()
-            await self._kv.count()
-            self._history.add_outage(start_us)
+            await self._kill_and_start_node(snapshot)
+
+    async def _restart_idle_node(self):
+        """Set the log time back: without leases, a partition stores it only rarely."""
+        async with self._workload.turn:
+            self._begin("idle period without leases")
+            await self._workload.end_leases()
+            await asyncio.sleep(self._chance.uniform(10, 80))
+            await self._followers.save_once()
+            await self._kill_and_start_node()
+            await self._workload.put_with_ttl()
+            written_us = self._site.now_us
+            await asyncio.sleep(SPREAD_SECONDS)
+            await self._followers.save_once()
+            shown = (save.shown_us for save in self._store.saves() if save.created_us > written_us)
+            self.save_times += [at for at in shown if written_us < at <= self._site.now_us]
+
+    async def _kill_and_start_node(self, snapshot=None):
+        start_us = self._begin("node killed")
+        self._site.kill_node()
+        await asyncio.sleep(self._chance.choice((0.5, 3, 25)))
+        if snapshot:
+            disk, states, self._workload.recipes = snapshot
+            self._history.return_to(states)
+            self._site.mount(disk)
+        self._site.start_node()
+        await self._kv.count()
+        self._history.add_outage(start_us)
         if self.counts["fault: compaction"]:  # the follower cannot rule out a disk snapshot
             self._excuses.append(Excuse(start_us, self._site.now_us, (NotCovered,)))
 

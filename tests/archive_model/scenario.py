@@ -80,7 +80,7 @@ class Scenario:
         for start_us, end_us in self._report.periods:
             self.lines.append(f"restorable: {_seconds(start_us)} to {_seconds(end_us)}")
         assert self._faults.has_damage or not self._report.problems, self._report.problems
-        for time_us in self._times():
+        for time_us in self._times() + self._faults.save_times:
             self._check_time(time_us)
         self._check_latest()
         if has_neighbor:

@@ -66,7 +66,7 @@ class Workload:
         chance = self._chance
         operations = [
             *(self._put, self._put_large, self._delete, self._delete_range, self._transfer),
-            *(self._put_with_ttl, self._increment, self._grant, self._attach, self._keep_alive),
+            *(self.put_with_ttl, self._increment, self._grant, self._attach, self._keep_alive),
             *(self._revoke, self._count, self._add_job, self._take_job, self._hold_lock),
         ]
         weights = [chance.choice((0.2, 1, 4)) for _ in operations]
@@ -82,6 +82,14 @@ class Workload:
                 await asyncio.sleep(0.05)
             is_idle = chance.random() < 0.02
             await asyncio.sleep(30 if is_idle else chance.expovariate(1 / pause_mean))
+
+    async def end_leases(self):
+        """Remove all TTLs and granted leases. The caller holds `turn`."""
+        for folder in ("session/", "rate/"):
+            await self._kv.delete_range(prefix=folder)
+        while self._granted:
+            with suppress(LeaseNotFound):
+                await self._kv.revoke_lease(self._granted.popitem()[0])
 
     def _key(self, folder=None):
         folder = folder or self._chance.choice(("config", "config", "session", "worker"))
@@ -107,7 +115,7 @@ class Workload:
                 tx.put(account, str(int((await tx.get(account)).value) + amount))
         await asyncio.sleep(SPREAD_SECONDS)
 
-    async def _put_with_ttl(self):
+    async def put_with_ttl(self):
         ttl = self._chance.choice(TTLS)
         await self._kv.put(self._key("session"), f"ttl {ttl} {next(self._numbers)}", ttl=ttl)
 

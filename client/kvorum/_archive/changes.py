@@ -54,6 +54,8 @@ class Changes:
         """For each partition, the log time of the last change between `floor` and `time_us`."""
         self.later_log_times: dict[int, int] = {}
         """For each partition, the log time at `time_us`, counted back from the next change."""
+        self.next_log_times: dict[int, int] = {}
+        """For each partition, the log time of the first change after `time_us`."""
 
     def close(self) -> None:
         """Delete the temporary files."""
@@ -97,6 +99,8 @@ class Changes:
             ahead_us = change.time_us - self._time_us
             if change.log_time and ahead_us > 0 and revision <= self._groups[group - 1].start:
                 self.later_log_times.setdefault(group, change.log_time - ahead_us // 1000)
+            if change.log_time:
+                self.next_log_times.setdefault(group, change.log_time)
             self._late_groups.add(group)
             unit = author.transaction or f"{group} {revision}"
             prepared_us = (author.started_us or change.time_us) if author.transaction else None

@@ -76,10 +76,7 @@ class Merge:
             tempfile.TemporaryFile(dir=self.scratch) as spool,
         ):
             catalogs = self._collect(base, changes)
-            # A change is preferred, because a disk snapshot may have set the log time back.
-            log_times = self._previous_log_times() | changes.log_times
-            for group, log_time in changes.later_log_times.items():
-                log_times[group] = max(log_time, log_times.get(group, 0))
+            log_times = self._log_times(changes)
             # A partition's leases precede its items, but only the items of all partitions show
             # which leases it needs.
             groups = []
@@ -113,6 +110,19 @@ class Merge:
         changes.finish()
         return catalogs
 
+    def _log_times(self, changes: Changes) -> dict[int, int]:
+        """Return a lower bound of each partition's log time at `time_us`."""
+        # A restart or a disk snapshot sets the log time back to that of the last entry. New leases
+        # count from there, so an earlier reading must not override or exceed a later one.
+        reached = self._previous_log_times() | changes.log_times
+        log_times = {}
+        for group, end in enumerate(self.target.groups, 1):
+            log_time = min(reached.get(group, 0), changes.next_log_times.get(group, end.log_time))
+            log_times[group] = min(
+                max(log_time, changes.later_log_times.get(group, 0)), end.log_time
+            )
+        return log_times
+
     def _previous_log_times(self) -> dict[int, int]:
         """Return the log times of the segment that `target` continues, if that is readable."""
         numbers = [self.target.number - 1] if self.target.previous else []
@@ -137,7 +147,7 @@ class Merge:
         end = self.target.groups[saved.group - 1]
         # TTLs and delayed jobs depend on the log time, which stops while the cluster is down. The
         # base is not a lower bound, because it may have been saved after `time_us`.
-        earliest = log_times.get(saved.group, 0)
+        earliest = log_times[saved.group]
         saved.log_time = max(earliest, end.log_time - (self.target.time_us - self.time_us) // 1000)
         saved.index += max(0, end.through - saved.revision)
         saved.revision = end.through

@@ -191,6 +191,18 @@ def test_key_that_follows_a_harmless_disk_snapshot_has_its_remaining_ttl(run):
     run(program)
 
 
+def test_latest_state_after_a_restart_without_leases_has_the_remaining_ttl(run):
+    async def program(cluster, site):
+        await asyncio.sleep(45)
+        await (await site.follower()).finish()
+        await restart(cluster)
+        await site.kv.put("k", "1", ttl=30)
+        await save(site)
+        assert remaining_seconds(site, None) == 28
+
+    run(program)
+
+
 def remaining_seconds(site, moment):
     (lease,) = site.state(moment)[2].values()
     return round(lease.remaining_ms / 1000)
