@@ -73,6 +73,7 @@ from kvorum_server.kv.prefetch import Prefetcher
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.lease import (
+    IDLE_TIMESTAMP_INTERVAL_MS,
     TIMESTAMP_INTERVAL_MS,
     LeaseTable,
     id_offset_of,
@@ -691,8 +692,10 @@ class KvMachine:
         self.ttl_pacing.update(self._leases.lag_ms, len(leases), self._leases.due_max)
         if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))
-        elif self._leases and log_time - self._stamp >= TIMESTAMP_INTERVAL_MS:
-            due.append(timestamp_command())
+        elif self._leases or versions.revision > 1:
+            interval_ms = TIMESTAMP_INTERVAL_MS if self._leases else IDLE_TIMESTAMP_INTERVAL_MS
+            if log_time - self._stamp >= interval_ms:
+                due.append(timestamp_command())
         forget = self._transactions.forgettable(log_time)
         if forget is not None:
             due.append(Submission(forget=forget))

@@ -38,7 +38,7 @@ from kvorum_server.events import (
     TransferRequested,
     WatchesRequested,
 )
-from kvorum_server.kv.sessions.lease import timestamp_command
+from kvorum_server.kv.sessions.lease import TIMESTAMP_INTERVAL_MS, timestamp_command
 from kvorum_server.kv.versions.group_view import GroupView
 from kvorum_server.multigroup.access import Access
 from kvorum_server.multigroup.checkpoints import Checkpoints
@@ -627,16 +627,19 @@ class ReplicaManager:
             hand_over(self._activate(replica), peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Store the current time in the log of each of this node's Raft groups that has leases, by
-        proposing a no-op entry. Call this before the node stops, so that a restart does not extend
-        the leases.
+        """Store the current time in the log of each partition of this node, by proposing a no-op
+        entry. Call this before the node stops, so that a restart does not extend the leases.
         """
         # Leases expire by the group's clock, which is stored only in the timestamps of log entries.
         # After all nodes restart, the clock resumes from the last timestamp in the leader's log. If
         # that timestamp were 10 seconds older than the shutdown, every lease would last 10 seconds
         # longer.
         for replica in self._activate_all():
-            if replica.consensus.rebuilding or not replica.machine.status().leases:
+            status = replica.machine.status()
+            # See IDLE_TIMESTAMP_INTERVAL_MS for a partition without leases.
+            is_stale = replica.log_time - status.log_time >= TIMESTAMP_INTERVAL_MS
+            is_needed = status.leases > 0 or (status.revision > 1 and is_stale)
+            if replica.consensus.rebuilding or not is_needed:
                 continue
             self._log_time_at_stop[replica.group] = replica.log_time
             if replica.is_leader:

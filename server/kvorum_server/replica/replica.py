@@ -23,6 +23,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRejection, Ready
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.kv.sessions.lease import TIMESTAMP_PAYLOAD
 from kvorum_server.kv.sessions.renewal_forecast import RenewalForecast
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
@@ -389,7 +390,9 @@ class Replica(ReplicaBase):
             self.applied_configuration = Configuration.decode(entry.payload)
             self.applied_configuration_index = entry.index
         self.applied = (entry.index, entry.term)
-        self.state_check.applied(entry, hash_due=self.machine.hash_due)
+        # The timestamps of an idle partition must not make it hash its state again and again.
+        if entry.payload != TIMESTAMP_PAYLOAD or self.machine.status().leases:
+            self.state_check.applied(entry, hash_due=self.machine.hash_due)
         self.consensus.applied(entry.index)
         return len(results)
 

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 
-from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Put, Submission
+from kvorum_proto.command_pb2 import CommandBatch, ErrorCode, LeaseKeepAlive, Put, Submission
 from kvorum_proto.levels import DISTINCT_IDS_LEVEL, EXPIRING_KEYS_LEVEL, EXPIRY_HISTORY_LEVEL
 from kvorum_server.cluster_limits import RAISE_REMEDY, STEP_KEYS_MAX
 from kvorum_server.config import Config
@@ -58,6 +58,13 @@ that had passed since that entry is not counted, so leases expire later. This in
 extra delay.
 """
 
+IDLE_TIMESTAMP_INTERVAL_MS = 60_000
+"""The same interval for a partition that has been written to, but has no leases.
+
+Undo compares the log time with the deadlines of deleted keys, and an archive takes a log time that
+went back for a sign of a disk snapshot.
+"""
+
 
 def timestamp_command() -> Submission:
     """Return a no-op command, which the leader proposes to record the current time in the Raft log.
@@ -66,6 +73,10 @@ def timestamp_command() -> Submission:
     """
     # An empty keep-alive serves as the no-op, because older releases can apply it too.
     return Submission(lease_keep_alive=LeaseKeepAlive())
+
+
+TIMESTAMP_PAYLOAD = CommandBatch(submissions=[timestamp_command()]).SerializeToString()
+"""The payload of an entry that has only this no-op."""
 
 
 def id_offset_of(group: int, level: int) -> int:

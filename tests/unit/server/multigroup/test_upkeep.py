@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import Stopping, Ticked
-from kvorum_server.kv.sessions.lease import TIMESTAMP_INTERVAL_MS
+from kvorum_server.kv.sessions.lease import IDLE_TIMESTAMP_INTERVAL_MS, TIMESTAMP_INTERVAL_MS
 from tests.unit.server.multigroup.manager_setup import CONFIG, alone, put, trio
 
 HOUR_MS = 3_600_000
@@ -45,13 +45,34 @@ def test_expiry_that_found_the_log_full_goes_before_new_writes():
     assert machine.value(b"k") is None
 
 
-def test_group_without_leases_writes_nothing_when_idle_or_stopping():
+def test_unused_group_writes_nothing_when_idle_or_stopping():
     machine = alone()
     last = machine.replica.consensus.last
     machine.tick(10 * SECOND_TICKS)
     machine.turn(Stopping())
     assert machine.replica.consensus.last == last
     assert machine.manager.has_saved_log_time
+
+
+def test_group_without_leases_records_log_time_rarely_and_is_hashed_once():
+    machine = alone(replace(CONFIG, state_hash_interval_ms=1000))
+    machine.propose(put(b"k", b"v"))
+    machine.tick(2 * SECOND_TICKS)
+    hashed = machine.replica.state_check.index
+    assert hashed == machine.replica.consensus.last[0]
+    machine.tick(IDLE_TIMESTAMP_INTERVAL_MS // CONFIG.tick_ms + 5 * SECOND_TICKS)
+    assert machine.replica.consensus.last[0] == hashed + 1
+
+
+def test_graceful_stop_without_leases_keeps_log_time():
+    cluster = trio()
+    leader, follower, _ = cluster.machines
+    leader.propose(put(b"k", b"v"))
+    cluster.tick(5 * SECOND_TICKS)
+    follower.turn(Stopping())
+    assert not follower.manager.has_saved_log_time
+    cluster.settle()
+    assert last_stamp(follower) == leader.replica.log_time
 
 
 def test_group_with_lease_records_log_time_regularly():
