@@ -93,7 +93,10 @@ def revert(
     if "" in (key, prefix):
         raise click.UsageError("KEY or --prefix is empty; name the keys, or use --everything")
     if with_ttl and from_backup is not None:
-        raise click.UsageError("--with-ttl requires the cluster's history; omit --from-backup")
+        raise click.UsageError(
+            "--with-ttl requires the cluster's history, so it cannot be combined with "
+            "--from-backup; omit --with-ttl; keys with a TTL are then skipped"
+        )
     name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
     patterns = [os.fsencode(one) for one in match]
     with (
@@ -134,10 +137,11 @@ def _backup_source(
     points = (to is not None) + (before is not None)
     if source is not None and is_archive(source):
         # The latest state of an archive usually contains the mistake.
-        if not isinstance(to, datetime) or before is not None:
-            problem = "with an archive, give --to with a time before the mistake"
-            if isinstance(to, int):
-                problem += revision_hint(to)
+        point = before if to is None else to
+        if points > 1 or not isinstance(point, datetime):
+            problem = "with an archive, give either --to or --before with a time"
+            if isinstance(point, int):
+                problem += revision_hint(point)
             raise click.UsageError(problem)
         yield source
     elif points + (source is not None) != 1:

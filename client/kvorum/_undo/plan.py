@@ -84,7 +84,7 @@ class RevertStep(NamedTuple):
         action: `"restore"` for a key that was deleted, `"change"` for one whose value differs or
             that got a lease, `"delete"` for one that did not exist, or `"skip"` for one that had a
             lease or is new and has one. With `with_ttl`, a key that had a TTL and would still exist
-            is not skipped.
+            is not skipped, and a permanent value of one that would have expired is deleted.
         key: The key.
         value: The value to write, or None.
     """
@@ -231,7 +231,8 @@ async def differences(
 ) -> AsyncIterator[Difference]:
     """Yield the selected rows that turn `current` into `wanted`. Both are in key order.
 
-    A wanted key with a lease is skipped, unless `ttls` has its deadline.
+    A wanted key with a lease is skipped, unless `ttls` has its deadline. If that has passed, a
+    permanent value of the key is deleted.
     """
     old, new = await anext(wanted, None), await anext(current, None)
     row: Difference | None
@@ -250,6 +251,9 @@ async def differences(
             if ttls and not differs:
                 differs = await ttls.is_shortened(old, new)
             row, item = Difference("change", new.key, old.value, new) if differs else None, old
+            is_permanent = row and not new.lease and new.key in selection
+            if ttls and is_permanent and await ttls.has_expired(old, new):
+                row, item = Difference("delete", new.key, None, new), new
             old, new = await anext(wanted, None), await anext(current, None)
         if not (row and row.action in selection.actions and row.key in selection):
             continue

@@ -16,6 +16,7 @@ from kvorum_proto.command_pb2 import HistoryQuery, Query
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 
 NEW = "did not exist before and will expire"
+REPLACED = "would have expired but got a new TTL or lease"
 KEPT = "changed but kept the same TTL or lease"
 UNKNOWN = (
     f"had a granted or revoked lease, or lost a TTL below feature level {EXPIRY_HISTORY_LEVEL}"
@@ -83,11 +84,20 @@ class RemovedTtls:
             return self._skip(new.key, NEW)
         if new is not None and new.lease == old.lease:
             return self._skip(old.key, KEPT)
+        if new is not None and await self.has_expired(old, new):
+            return self._skip(old.key, REPLACED)
         removal = await self._removal_of(old)
         if removal.lease == old.lease:
             return removal.deadline
         has_expired = removal.revision and not removal.lease
         return 0 if has_expired else self._skip(old.key, UNKNOWN)
+
+    async def has_expired(self, old: Item, new: Item) -> bool:
+        """Return whether `old`, which the current `new` has replaced, would have expired."""
+        if old.lease in (0, new.lease):
+            return False
+        removal = await self._removal_of(old)
+        return bool(removal.revision) and removal.lease in (0, old.lease) and not removal.deadline
 
     async def is_shortened(self, old: Item, new: Item) -> bool:
         """Return whether a write has replaced the TTL of `old` with one that ends earlier."""

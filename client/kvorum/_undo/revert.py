@@ -27,7 +27,7 @@ from kvorum._undo.removed_ttls import RemovedTtls, TtlClock, records_ttls
 from kvorum._undo.review import review
 from kvorum._undo.selection import Selection
 from kvorum._undo.snapshots import past, present
-from kvorum._undo.sources import read_source
+from kvorum._undo.sources import SourceTarget, read_source
 from kvorum._undo.target import point_of, preceding, reject_unix_time
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 
@@ -81,7 +81,7 @@ class RevertMethods(KeyValue):
             to: The revision or the time of the earlier state.
             before: Instead of `to`, the revision or the time of the first change to undo.
             from_backup: Instead of `to`, the path of a backup, or a backup open for binary reading.
-                With a time as `to`, an archive: a directory or `s3://BUCKET/PREFIX`.
+                With a time as `to` or `before`, an archive: a directory or `s3://BUCKET/PREFIX`.
             with_ttl: Also revert the keys that had a TTL and would not have expired yet. They get
                 their remaining time. Requires feature level 8, and excludes `from_backup`. Other
                 skipped keys cause a `UserWarning`, unless they would have expired.
@@ -114,15 +114,15 @@ class RevertMethods(KeyValue):
             assert (await kv.revert(prefix="app/", to=before)).restored == 2
         """
         selection = Selection(key, prefix, everything, match, exclude, only)
-        has_state = to is not None or from_backup is not None
-        if has_state == (before is not None):
+        points = (to is not None) + (before is not None)
+        if points > 1 or (not points and from_backup is None):
             raise InvalidRequest(
-                "give exactly one of to, before and from_backup, or an archive with to"
+                "give exactly one of to, before and from_backup, or an archive with to or before"
             )
         if with_ttl and from_backup is not None:
             raise InvalidRequest(
                 "with_ttl requires the cluster's history, so it cannot be combined with "
-                "from_backup; omit one of them"
+                "from_backup; omit with_ttl; keys with a TTL are then skipped"
             )
         point, namespace = point_of(to, before), self._caller.name_prefix
         timeline = await Timeline.of(self._caller, *selection.range, timeout, "revert")
@@ -142,7 +142,8 @@ class RevertMethods(KeyValue):
                 is_recorded = records_ttls(self._caller)
                 plan.warnings = tuple(ttls.warnings()) if is_recorded else (TTLS_NOT_RECORDED,)
         else:
-            backup = await read_source(self._caller, from_backup, point, selection, read_progress)
+            target = SourceTarget(point, is_before=before is not None, is_preview=dry_run)
+            backup = await read_source(self._caller, from_backup, target, selection, read_progress)
             plan, current = Revert(self._caller, backup.time), await present(timeline)
             await plan._fill(backup.differences(current, selection, namespace), table, diff)
             plan.source = backup.source

@@ -8,16 +8,27 @@ import os
 import threading
 from collections.abc import Callable
 from datetime import datetime
-from typing import BinaryIO, TypeAlias
+from functools import partial
+from typing import BinaryIO, NamedTuple, TypeAlias
 
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._kv.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
 from kvorum._undo.selection import Selection
+from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.threads import in_daemon_thread
+from kvorum_proto.times import from_microseconds, to_microseconds
 
 ReadProgress: TypeAlias = Callable[[str, int, int | None], object]
+
+
+class SourceTarget(NamedTuple):
+    """The `to` or `before` of a revert from a backup. Only an archive accepts a `point`."""
+
+    point: int | datetime | None
+    is_before: bool
+    is_preview: bool
 
 
 def revision_hint(revision: int) -> str:
@@ -29,18 +40,19 @@ def revision_hint(revision: int) -> str:
 async def read_source(
     caller: Caller,
     source: str | os.PathLike[str] | BinaryIO,
-    to: int | datetime | None,
+    target: SourceTarget,
     selection: Selection,
     progress: ReadProgress | None,
 ) -> BackupState:
-    """Return the selected keys of a backup, or those of an archive at the time `to`."""
+    """Return the selected keys of a backup, or those of an archive at the time of `target`."""
+    to = target.point
     if isinstance(source, str | bytes | os.PathLike):
         location = os.fsdecode(source)
         if await in_daemon_thread(lambda: _is_archive(location)):
             # The latest state is not a default, because it usually contains the mistake.
             if not isinstance(to, datetime):
-                raise InvalidRequest("with an archive, to must be a time before the mistake")
-            return await _read_archive(caller, location, to, selection, progress)
+                raise InvalidRequest("with an archive, give a time as to or before")
+            return await _read_archive(caller, location, to, target, selection, progress)
         if to is not None:
             raise InvalidRequest(
                 f"give exactly one of to, before and from_backup; {location} is not an archive"
@@ -58,8 +70,34 @@ def _is_archive(location: str) -> bool:
     return is_archive(location)
 
 
+def _changes_at(
+    location: str, time_us: int, selection: Selection, namespace: bytes
+) -> list[HistoryEvent]:
+    """Return the archived changes of the selected keys that have exactly the time `time_us`."""
+    from kvorum._archive.change_search import ChangeSearch
+    from kvorum._archive.lookup import locate
+
+    def matches(key: bytes) -> bool:
+        return key.startswith(namespace + selection.stem) and key[len(namespace) :] in selection
+
+    search = ChangeSearch(locate(location, time_us)[0], matches, time_us, time_us)
+    return [one for batch in search.batches() for _, one in batch.changes if one.time_us == time_us]
+
+
+def _preceding(time_us: int, changes: list[HistoryEvent]) -> datetime:
+    """Return the last time whose state lacks `changes`, which have the time `time_us`."""
+    # An archived state includes a transaction as soon as all its parts are prepared.
+    prepared = (one.author.started_us for one in changes if one.author.started_us)
+    return from_microseconds(min([time_us, *prepared]) - 1)
+
+
 async def _read_archive(
-    caller: Caller, location: str, to: datetime, selection: Selection, progress: ReadProgress | None
+    caller: Caller,
+    location: str,
+    point: datetime,
+    target: SourceTarget,
+    selection: Selection,
+    progress: ReadProgress | None,
 ) -> BackupState:
     loop = asyncio.get_running_loop()
     cluster = caller.dispatcher.cluster_id.hex()
@@ -75,6 +113,13 @@ async def _read_archive(
         from kvorum._archive.state import archived_state
 
         warnings: list[str] = []
+        to, time_us = point, to_microseconds(point)
+        find_changes = partial(_changes_at, location, time_us, selection, caller.name_prefix)
+        if target.is_before:
+            to = _preceding(time_us, find_changes())
+        elif target.is_preview and find_changes():
+            text = from_microseconds(time_us).isoformat()
+            warnings.append(f"the target includes the change at {text}; --before {text} undoes it")
         with archived_state(location, to, warnings.append, show=show) as state:
             reader = BackupSelector(state.file, selection, caller.name_prefix)
             for offset in reader.read():

@@ -78,7 +78,7 @@ async def test_command_prints_exact_time_and_source(kv, cluster, archive):
 
 async def test_revert_from_archive_with_invalid_target_writes_nothing(kv, archive):
     good = await archive_mistake(kv, archive)
-    for target in ({}, {"to": 2}, {"before": good}):
+    for target in ({}, {"to": 2}, {"before": 2}):
         with pytest.raises(InvalidRequest, match="archive"):
             await kv.revert("k", from_backup=archive, **target)
     with pytest.raises(InvalidRequest, match="is not an archive"):

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import pickle
+from functools import partial
 
 import pytest
 
@@ -81,6 +82,29 @@ def test_revert_explains_each_skipped_key_that_has_not_expired():
     run_client(program)
 
 
+def test_permanent_value_of_a_key_that_would_have_expired_is_deleted():
+    async def program(kv):
+        for name in ("overwritten", "recreated", "refreshed"):
+            await kv.put(f"s/{name}", "old", ttl=5)
+        point = await kv.restore_point(prefix="s/")
+        await kv.put("s/overwritten", "new")
+        await kv.put("s/refreshed", "new", ttl=100)
+        await asyncio.sleep(10)
+        await kv.put("s/recreated", "new")
+        revert = partial(kv.revert, prefix="s/", to=point, with_ttl=True, dry_run=True)
+        assert not (await revert(only="change")).writes
+        plan = await revert()
+        assert (plan.writes, plan.deleted) == (2, 2)
+        assert plan.warnings == (
+            "skipping 1 key that would have expired but got a new TTL or lease, such as "
+            "'s/refreshed'",
+        )
+        await kv.apply_revert(plan)
+        assert await keys(kv) == [b"s/refreshed"]
+
+    run_client(program)
+
+
 def test_same_value_is_reverted_only_if_its_ttl_was_shortened():
     async def program(kv):
         for name in ("shortened", "refreshed"):
@@ -148,7 +172,9 @@ def test_revert_below_level_8_warns_that_it_skips_ttls():
         plan = await kv.revert(prefix="s/", to=point, with_ttl=True, dry_run=True)
         assert (plan.writes, plan.skipped) == (0, 1)
         assert "only from feature level 8" in plan.warnings[0]
-        with pytest.raises(InvalidRequest, match="cannot be combined with from_backup"):
+        with pytest.raises(
+            InvalidRequest, match="cannot be combined with from_backup; omit with_ttl"
+        ):
             await kv.revert(prefix="s/", from_backup=io.BytesIO(), with_ttl=True)
 
     run_client(program, level=7)
