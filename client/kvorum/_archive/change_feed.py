@@ -4,13 +4,16 @@ import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 from statistics import median_low
 
-from kvorum._cluster.archives import record_archive
+from kvorum._cluster.archives import archives_of, record_archive
+from kvorum._cluster.status import cluster_status, has_leaders
 from kvorum._core.results import Decoder
 from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import Compacted, FutureRevision, InvalidRequest
 from kvorum._kv.key_value import KeyValue
+from kvorum._types import ArchiveStatus
 from kvorum_proto.archive_pb2 import SegmentGroup
 from kvorum_proto.clock import boot_time
 from kvorum_proto.command_pb2 import (
@@ -116,7 +119,7 @@ class ChangeFeed:
         """Return whether the cluster's history includes the last changes of `groups`.
 
         Revisions do not prove this, because a cluster reuses them after it has returned to a disk
-        snapshot. A compacted change counts as included; see `can_compare`.
+        snapshot. A compacted change, or one without a digest, counts as included.
         """
         for group, one in enumerate(groups, 1):
             try:
@@ -127,21 +130,20 @@ class ChangeFeed:
                 return False
         return True
 
-    async def can_compare(self, group: int, end: SegmentGroup) -> bool:
-        """Return whether both the archive and the cluster have the last change of `end`."""
-        return end.through <= 1 or bool(
-            end.change_digest and await self._digest(group, end.through)
-        )
-
     async def _digest(self, group: int, revision: int) -> bytes:
+        change = await self.first_change(group, revision)
+        return b"" if change is None else digest_of(change)
+
+    async def first_change(self, group: int, revision: int) -> HistoryEvent | None:
+        """Return the first change of `revision`, or None if the history lacks it."""
         if revision <= 1:  # the revision of a new partition
-            return b""
+            return None
         with suppress(Compacted):
             async with aclosing(self.pages(group, revision - 1, revision)) as pages:
                 async for page in pages:
                     if page.changes:
-                        return digest_of(page.changes[0])
-        return b""
+                        return page.changes[0]
+        return None
 
     async def pages(self, group: int, after: int, until: int) -> AsyncGenerator[ChangePage, None]:
         """Yield the changes in `(after, until]`, oldest first, or raise `Compacted`."""
@@ -159,6 +161,18 @@ class ChangeFeed:
     async def record(self, report: RecordArchive) -> None:
         """Report the state of an archive to the cluster."""
         await record_archive(self._caller, report)
+
+    async def reported_archives(self) -> tuple[ArchiveStatus, ...]:
+        """Return the archives of which the cluster has a report."""
+        caller, dispatcher = self._caller, self._caller.dispatcher
+        status = await cluster_status(
+            caller.environment.dial,
+            dispatcher.addresses(),
+            caller.seconds(None),
+            dispatcher.cluster_id,
+            until=partial(has_leaders, [CATALOG_GROUP]),
+        )
+        return archives_of(status)
 
     async def _clocks(self) -> tuple[list[ChangesResult], int]:
         """Return the positions, and the monotonic time at which they were requested."""

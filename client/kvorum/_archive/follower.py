@@ -3,6 +3,7 @@
 import asyncio
 import io
 import math
+import shlex
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -14,7 +15,7 @@ from typing import BinaryIO, NoReturn
 from kvorum._archive.change_feed import ChangeFeed, Cut
 from kvorum._archive.clocks import interrupted_groups
 from kvorum._archive.errors import ArchiveError
-from kvorum._archive.lookup import time_text
+from kvorum._archive.lookup import archived_clusters, time_text
 from kvorum._archive.merge import scratch_errors
 from kvorum._archive.objects import Archive, Show, show_nothing
 from kvorum._archive.reporter import Reporter
@@ -132,7 +133,24 @@ class Follower:
         except StoreFull:
             await follower._free_space()
             await in_daemon_thread(lambda: check_store(store))
+        if follower._tail.number == 1:
+            await follower._check_new_archive()
         return follower
+
+    async def _check_new_archive(self) -> None:
+        """Report damage if the cluster has been archived to this empty location before."""
+        if not await self._reporter.is_known():
+            return
+        # The report may be from a follower that has just started the archive, or from before
+        # `recover --force-new-cluster`, which changes the cluster's folder.
+        store = self._archive.store
+        if await in_daemon_thread(lambda: archived_clusters(store, store.names(""))):
+            return
+        damage = f"the earlier backups in {store.location} were lost"
+        self._reporter.add_damage(damage)
+        dismiss = f"kvorum backup unfollow {shlex.quote(store.location)}"
+        remedy = f"check the mount or the bucket, or run '{dismiss}' if you removed them"
+        self._options.report("warning", f"{damage}; {remedy}")
 
     async def run(self) -> None:
         """Follow until the task is cancelled, or until the cluster is replaced."""
@@ -255,14 +273,23 @@ class Follower:
 
     async def _find_loss(self, last: SegmentHeader, ends: Sequence[SegmentGroup], cut: Cut) -> str:
         """Return why the cluster's history may not continue the segment `last`, or ""."""
+        lost = "the cluster has lost archived changes, as after a return to a disk snapshot"
         if not await self._feed.continues(ends):
-            return "the cluster has lost archived changes, as after a return to a disk snapshot"
+            return lost
         for group in interrupted_groups(last, ends, cut):
-            if not await self._feed.can_compare(group, ends[group - 1]):
+            end = ends[group - 1]
+            if end.through <= 1:  # the partition had no changes
+                continue
+            change = await self._feed.first_change(group, end.through)
+            if change is None:
                 return (
                     f"partition {group} was interrupted and has compacted its last archived "
                     "change, which could hide a return to a disk snapshot"
                 )
+            # Release 0.5 left no digest of a change in the base. Another history has reused its
+            # revision only after `last`.
+            if not end.change_digest and change.time_us > last.time_us:
+                return lost
         return ""
 
     async def _append(self) -> None:

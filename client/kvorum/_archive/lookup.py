@@ -3,7 +3,7 @@
 import importlib.util
 import re
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import NoReturn
@@ -81,13 +81,18 @@ def _store_at(location: str, *, create: bool) -> Store:
 def open_archives(location: str) -> list[Archive]:
     """Return the archive of each cluster at `location`, which may end with a cluster id."""
     store, names = open_store(location)
-    clusters = [one for one in names if CLUSTER.fullmatch(one) and "segments" in store.names(one)]
+    clusters = archived_clusters(store, names)
     if not clusters:
         raise InvalidArchive(
             f"{location} is a directory without an archive; give a backup file, or the ARCHIVE of "
             "'kvorum backup follow'",
         )
     return [Archive(store, cluster) for cluster in sorted(clusters)]
+
+
+def archived_clusters(store: Store, names: Iterable[str]) -> list[str]:
+    """Return the folders among `names` that hold the archive of a cluster."""
+    return [one for one in names if CLUSTER.fullmatch(one) and "segments" in store.names(one)]
 
 
 def time_text(time_us: int) -> str:

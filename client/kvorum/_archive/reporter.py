@@ -40,6 +40,11 @@ class Reporter:
             self._findings.damage = _encodable(damage)[:DAMAGE_CHARACTERS_MAX]
             self._findings.damage_us = time.time_ns() // 1000
 
+    async def is_known(self) -> bool:
+        """Return whether the cluster has a report of this location. It has none below level 8."""
+        archives = await self._feed.reported_archives()
+        return any(one.location == self._location for one in archives)
+
     def add_gap(self, start_us: int, end_us: int) -> None:
         """Include a gap in the next report."""
         self._findings.gap_start_us, self._findings.gap_end_us = start_us, end_us

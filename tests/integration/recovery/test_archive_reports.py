@@ -53,6 +53,11 @@ async def test_damage_and_gap_of_one_archive_are_reported_until_dismissed(tmp_pa
         ((_, text),) = await findings(kv)
         assert text.endswith("were lost")
 
+        shutil.rmtree(bad.root)
+        await bad.write(await bad.follower(), "7")
+        assert "kvorum backup unfollow" in bad.warnings[-1]
+        assert sum(text.endswith("were lost") for _, text in await findings(kv)) == 2
+
 
 async def test_unfollow_accepts_the_folder_of_this_cluster_only(tmp_path):
     def unfollow(location):

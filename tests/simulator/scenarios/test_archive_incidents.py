@@ -6,6 +6,7 @@ import pytest
 
 from kvorum._archive.errors import InvalidArchive
 from kvorum._archive.lookup import NotCovered, only_archive
+from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.store import DirectoryStore
 from kvorum._archive.upkeep import oldest_needed
 from tests.archive_model.site import Site as SimulatedSite
@@ -114,7 +115,6 @@ def test_compacted_last_change_without_a_long_outage_leaves_no_gap(run):
         await compact(site.kv)
         for _ in range(2):
             await asyncio.sleep(300)
-            await site.kv.grant_lease(1)  # stores the log time, from which a restart continues
             await save(site)
         await restart(cluster)
         await site.kv.put("k", "1")
@@ -128,11 +128,10 @@ def test_compacted_last_change_without_a_long_outage_leaves_no_gap(run):
 async def follow_idle(site, follower, seconds):
     for _ in range(seconds // 10):
         await asyncio.sleep(10)
-        await site.kv.grant_lease(1)  # stores the log time, from which a restart continues
         await follower.step()
 
 
-@pytest.mark.parametrize("idle_seconds", [60, 300])
+@pytest.mark.parametrize("idle_seconds", [100, 300])
 def test_outage_shorter_than_the_unsaved_idle_time_leaves_no_gap(run, idle_seconds):
     async def program(cluster, site):
         await compact(site.kv)
@@ -142,6 +141,38 @@ def test_outage_shorter_than_the_unsaved_idle_time_leaves_no_gap(run, idle_secon
         await site.write(follower, "1")
         report = site.report()
         assert (report.bases, len(report.periods), site.value()) == (1, 1, b"1")
+
+    run(program)
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_archive_without_digests_has_a_gap_only_after_a_disk_snapshot(run, has_snapshot):
+    async def program(cluster, site):
+        snapshot = cluster.snapshot()
+        await site.kv.put("k", "1")
+        site = Site(site.kv, site.root / "of release 0.5")
+        await save(site)
+        (path,) = site.files("segments")
+        header = only_archive(str(site.root)).segment(1).header
+        for field in ("change_digest", "log_origin_us"):
+            header.groups[0].ClearField(field)
+        with path.open("wb") as file:
+            SegmentWriter(file, header).finish()
+        await restart(cluster, snapshot if has_snapshot else None)
+        await site.kv.put("k", "2")
+        await save(site)
+        assert (len(site.report().periods), site.value()) == (1 + has_snapshot, b"2")
+
+    run(program)
+
+
+def test_undo_after_a_restart_without_leases_does_not_revive_an_expired_key(run):
+    async def program(cluster, site):
+        written = await site.kv.put("token", "", ttl=30)
+        await site.kv.delete("token")
+        await asyncio.sleep(100)
+        await restart(cluster)
+        assert not (await site.kv.revert("token", to=written.revision, with_ttl=True)).writes
 
     run(program)
 
@@ -409,3 +440,24 @@ def test_follower_recognizes_its_segment_after_a_lost_response(run):
         assert ["a clock was set" in text for text in site.warnings] == [True]
 
     run(program)
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_revert_from_archive_before_a_bulk_change_undoes_all_of_it(tmp_path, partitions):
+    async def program(kv):
+        site, keys = Site(kv, tmp_path), [f"app/{number}" for number in range(40)]
+        await kv.put_many(dict.fromkeys(keys, "good"))
+        await save(site)
+        for half in (keys[:20], keys[20:]):
+            async with kv.transaction() as transaction:
+                for key in half:
+                    transaction.put(key, "bad")
+        await save(site)
+        changes = await site.kv.history(prefix="app/", limit=40)
+        first = min(change.time for change in changes)
+        kept = await kv.revert(prefix="app/", from_backup=site.root, to=first, dry_run=True)
+        assert kept.changed == 20
+        assert ["--before" in warning for warning in kept.warnings] == [True]
+        assert (await kv.revert(prefix="app/", from_backup=site.root, before=first)).changed == 40
+
+    SimulatedSite(1, partitions).run(program)
