@@ -36,6 +36,10 @@ READ_KEYS_MAX = 64
 BACKUP_HINT = (
     "for an older state, give a backup or an archive as --from-backup (Python: from_backup)"
 )
+TTLS_NOT_IN_BACKUP = (
+    "with_ttl requires the cluster's history, so it cannot be combined with from_backup; omit "
+    "with_ttl; keys with a TTL are then skipped"
+)
 TTLS_NOT_RECORDED = (
     f"keys with a TTL are not restored, because the history records TTLs only from feature level "
     f"{EXPIRY_HISTORY_LEVEL}"
@@ -120,10 +124,7 @@ class RevertMethods(KeyValue):
                 "give exactly one of to, before and from_backup, or an archive with to or before"
             )
         if with_ttl and from_backup is not None:
-            raise InvalidRequest(
-                "with_ttl requires the cluster's history, so it cannot be combined with "
-                "from_backup; omit with_ttl; keys with a TTL are then skipped"
-            )
+            raise InvalidRequest(TTLS_NOT_IN_BACKUP)
         point, namespace = point_of(to, before), self._caller.name_prefix
         timeline = await Timeline.of(self._caller, *selection.range, timeout, "revert")
         table = await self._caller.table("revert", timeout)
