@@ -281,7 +281,10 @@ def log_entry(data, *submissions):
 
 
 def apply_log(data, last_entry_is):
-    """Apply the log of group 1. Its last entry ends up "unapplied", "unfinished" or "finished"."""
+    """Apply the log of group 1, and return the revision.
+
+    The last entry ends up "unapplied", "unfinished" or "finished".
+    """
     with stopped_node(data) as (_, check), closing(RocksEngine(data / "state", Config())) as engine:
         replica = check.replicas[1]
         last = last_entry(replica)
@@ -296,6 +299,7 @@ def apply_log(data, last_entry_is):
             machine.continue_entry()
         overlay.flush()
         engine.flush()
+        return machine.status().revision
 
 
 def salvaged_values(data, keys, donors=()):
@@ -335,17 +339,20 @@ def test_salvage_during_a_large_delete_deletes_all_its_keys(single, tmp_path, ow
 @pytest.mark.parametrize("is_readable", [True, False])
 async def test_salvage_keeps_or_names_a_write_that_reads_the_history(single, is_readable):
     (node,) = single.nodes
-    node.start()
-    async with single.client() as kv:
-        past = (await kv.put("a", "")).revision
-        await kv.put_many(dict.fromkeys(KEYS, "new"))
-    stop(single)
+    keys = [f"old {number:03}0" for number in range(300)]
+    # The corrupt event is the first row of its entry, which `Retention.load` samples.
+    for part in (keys[:150], keys[150:]):
+        puts = [Put(key=key.encode(), value=value_of(key)) for key in part]
+        log_entry(node.data, *(Submission(put=put) for put in puts))
+    log_entry(node.data, *(Submission(put=Put(key=key.encode())) for key in keys))
+    log_entry(node.data, Submission(put=Put(key=b"last")))
+    past = apply_log(node.data, "unapplied") - len(keys)
     submission = Submission()
-    read = KEYS[301 if is_readable else 101].encode()
+    read = keys[10 if is_readable else 150].encode()
     submission.txn.success.add(range=Range(key=read, revision=past))
     submission.txn.success.add(put=Put(key=b"paid"))
     log_entry(node.data, submission)
-    flip(node.data, KEYS[101])
+    flip(node.data, keys[150])
     if is_readable:
         recover(node.data)
         node.start()

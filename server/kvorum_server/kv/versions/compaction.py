@@ -251,6 +251,8 @@ class Retention:
         """Rebuild the (time, revision) samples that are used to estimate the age of revisions. They
         are read from stored watch events, evenly spaced over the history.
         """
+        if not self._age_ms:
+            return
         prefix, end = table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)
         step = max(1, (revision - oldest_revision) // SAMPLES)
         for sampled in range(oldest_revision, revision + 1, step):
