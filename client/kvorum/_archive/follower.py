@@ -248,10 +248,23 @@ class Follower:
                 await in_daemon_thread(lambda: self._archive.verify_chain(last))
             except Damaged as damage:
                 self._damage_by_base[last.base.file.name] = str(damage)
+                with suppress(KvorumError):  # the new base must follow in any case
+                    await self._catch_up_on_previous_base(last)
             self._is_chain_verified = True
         # The damage remains if another follower extends the chain before this one replaces it.
         if known_damage := self._damage_by_base.get(last.base.file.name):
             self._tail = self._tail.damaged(known_damage)
+
+    async def _catch_up_on_previous_base(self, last: SegmentHeader) -> None:
+        """Save the backlog if only the base of `last` is damaged, so that the gap omits it."""
+        archive = self._archive
+        if base := await in_daemon_thread(lambda: archive.previous_base(last.base)):
+            chain = SegmentHeader(number=last.number, base=base)
+            await in_daemon_thread(lambda: archive.verify_chain(chain))
+            cut = await self._feed.cut()
+            await self._check_history(cut)
+            if not self._tail.problem:
+                await self._save_segment(cut, even_if_idle=True)
 
     async def _check_history(self, cut: Cut) -> None:
         """Drop the new base, or give the tail a problem, if the cluster may lack its changes."""

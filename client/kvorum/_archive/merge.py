@@ -53,11 +53,10 @@ class Merge:
                     self._write(base, BackupWriter(file.write), warn)
                     return file.flush()
             except _DamagedBase as damage:
-                before = self.archive.first_readable([base.first_segment - 1])
-                if before is None or not self.archive.segment(base.first_segment).header.previous:
+                if (previous := self.archive.previous_base(base)) is None:
                     raise
                 warn(f"{damage}; trying the previous full backup")
-                base = before.header.base
+                base = previous
                 file.truncate(file.seek(0))
 
     def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:

@@ -171,6 +171,13 @@ class Archive:
             for _ in self.pages(segment):
                 pass  # reading verifies them
 
+    def previous_base(self, base: ArchiveBase) -> ArchiveBase | None:
+        """Return the base before `base`, unless a gap or an unreadable segment separates them."""
+        before = self.first_readable([base.first_segment - 1])
+        if before is None or not self.segment(base.first_segment).header.previous:
+            return None
+        return before.header.base
+
     @contextmanager
     def _open(self, name: str) -> Iterator[tuple[BinaryIO, str]]:
         try:

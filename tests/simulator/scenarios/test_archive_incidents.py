@@ -388,6 +388,20 @@ def test_follower_does_not_continue_a_segment_that_was_replaced(run):
     run(program)
 
 
+def test_downtime_of_the_follower_is_restorable_if_only_the_newest_base_is_corrupt(run):
+    async def program(cluster, site):
+        await follow_with_wrong_clocks(cluster, site, [0])
+        site.files("bases")[-1].write_bytes(b"corrupt")
+        await site.kv.put("k", "4")
+        moment = cluster.now_us + 1_000_000
+        await asyncio.sleep(2)
+        await site.kv.put("k", "5")
+        await save(site)
+        assert (site.value(moment), site.value(), len(site.files("bases"))) == (b"4", b"5", 3)
+
+    run(program)
+
+
 async def follow_with_wrong_clocks(cluster, site, errors):
     """Save a second base, and then a segment with each of `errors` on both machines."""
     follower = await site.follower()
