@@ -38,13 +38,17 @@ DATA_COMMANDS = (
     "elect primary -- true",
     "queue push jobs one",
     "queue size jobs",
+    "queue list jobs",
     "queue pop jobs",
+    "queue retry jobs",
+    "queue clear jobs --yes",
     "lease grant 60",
     "bench put --seconds 0.1 --warm-up 0 --keys 10",
     "delete a",
 )
 """Commands for a user with read and write permission in its namespace."""
 
+REMOVE_JOB = "queue remove jobs 1"
 REVOKE_LEASE = "lease revoke 1"
 UNRESTRICTED = (
     "lease info 1",
@@ -158,6 +162,7 @@ def test_every_subcommand_is_covered() -> None:
         *DATA_COMMANDS,
         *UNRESTRICTED,
         REVOKE_LEASE,
+        REMOVE_JOB,
         "backup follow",
         *(line for _, line in CAPABILITY_COMMANDS),
     )
@@ -194,6 +199,11 @@ def test_unrestricted_command_needs_no_permission(run_as: CliRunner, line: str) 
 def test_lease_revoke_requires_some_write_permission(run_as: CliRunner) -> None:
     assert run_as("nothing", REVOKE_LEASE)[0] == Exit.REFUSED
     assert run_as("team", REVOKE_LEASE)[0] == Exit.NOT_FOUND
+
+
+def test_queue_remove_requires_a_grant_for_the_queue(run_as: CliRunner) -> None:
+    assert run_as("nothing", REMOVE_JOB, "--namespace", "team")[0] == Exit.REFUSED
+    assert run_as("team", REMOVE_JOB, "--namespace", "team")[0] == Exit.NOT_FOUND
 
 
 @pytest.mark.parametrize(("user", "line"), CAPABILITY_COMMANDS)
