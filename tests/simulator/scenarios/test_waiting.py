@@ -90,7 +90,12 @@ def cut_off(setup: ProcessCluster, kv: AsyncClient) -> bool:
     """
     cluster = setup.cluster
     streams = kv._caller.connections.watches._streams.values()
-    (serving,) = {cluster.endpoints[one.link.address] for one in streams if one.feeds}
+    # A consumer's second watch, for delayed jobs, may be on another node.
+    (serving,) = {
+        cluster.endpoints[stream.link.address]
+        for stream in streams
+        if any(b"later/" not in feed.create.key for feed in stream.feeds.values())
+    }
     node = next(node for node in cluster.members if node.number == serving)
     assert node.manager is not None
     if any(replica.is_leader for replica in node.manager.replicas.values()):
