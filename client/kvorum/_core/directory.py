@@ -295,19 +295,6 @@ class Directory:
         route.search_at = max(min(retry_times, default=0.0), now + delay)
         return None
 
-    def scatter(self, routes: Sequence[Route], lost: Link) -> None:
-        """Start the next search of `routes` at a random node other than that of `lost`.
-
-        All clients lose a failed leader together, and would otherwise all try the same node first.
-        """
-        others = [
-            position for position, link in enumerate(self._links.values()) if link is not lost
-        ]
-        if others:
-            position = others[int(self._jitter() * len(others))]
-            for route in routes:
-                route.cursor = position
-
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
         """Choose where to send a Raft group's requests after the current node has rejected one of
         them. `route` is the group's request queue.

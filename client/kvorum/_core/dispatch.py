@@ -82,8 +82,6 @@ class Dispatcher:
         self._balancer = Balancer(self.directory, balancing, jitter)
         self._jitter = jitter
         self.has_sessions = sessions
-        self.has_costly_dials = False
-        """Whether a connection costs its node much CPU time, as a TLS handshake does."""
         self.waits_for_space: Callable[[wire.Error], bool] = lambda _: True
         """Decides whether a write is retried after a `DISK_FULL` error."""
         self.request_bytes_max = REQUEST_BYTES_MAX
@@ -259,27 +257,7 @@ class Dispatcher:
                 self.directory.suggest(route, named.get(route.group, ""), now)
             if route.target is None and route.has_work():
                 route.search_at = now
-        if self.has_costly_dials:
-            self._cancel_spare_dials(set(named.values()))
         return None
-
-    def _cancel_spare_dials(self, leaders: set[str]) -> None:
-        """Close the slow connection attempts that a search has left behind, if it has succeeded.
-
-        A node skips the handshake of a closed connection. After a failover, that leaves more CPU
-        time for the clients that are still waiting.
-        """
-        for route in self._routes.values():
-            is_connected = route.target is not None and route.target.state is LinkState.READY
-            if route.has_work() and not (route.trusted and is_connected):
-                return
-        for link in map(self.directory.link, self.addresses()):
-            if (
-                link.state is LinkState.OPENING
-                and link.is_passed_over
-                and link.address not in leaders
-            ):
-                link.unwanted = True
 
     def broken(self, link: Link, reason: str, now: float) -> None:
         """Handle the failure or end of the connection `link`. Queue its unanswered requests for
@@ -288,10 +266,6 @@ class Dispatcher:
         if not link.unwanted:
             self.directory.names.refresh_soon(now)
         self._log_broken(link, reason)
-        if self.has_costly_dials and link.state is LinkState.READY:
-            self.directory.scatter(
-                [route for route in self._routes.values() if route.target is link], link
-            )
         lost = link.become_idle(reason, now, self._jitter())
         self._drop_target(link, now)
         to_resend: list[Request] = []
@@ -639,7 +613,6 @@ class Dispatcher:
             if route.has_work() and now - target.changed_at > PROBE_SECONDS:
                 # Other nodes would probably name the same leader again. `opened` ends the delay.
                 route.search(now + target.overload_delay(now))
-                target.is_passed_over = True
             return
         probe_lost = not route.trusted and 0.0 < route.probe_sent_at < now - PROBE_SECONDS
         if (has_overdue or (probe_lost and route.has_work())) and route.silent(

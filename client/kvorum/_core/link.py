@@ -70,7 +70,6 @@ class Link:
         "failures",
         "health",
         "in_flight",
-        "is_passed_over",
         "last_id",
         "reason",
         "received_at",
@@ -101,8 +100,6 @@ class Link:
         self.reason = ""
         self.unwanted = False
         """Whether the client's I/O layer should close this connection."""
-        self.is_passed_over = False
-        """Whether a search has tried another node, because this connection opens slowly."""
         self.last_id = 0
         self.in_flight: dict[int, Request] = {}
 
@@ -152,7 +149,6 @@ class Link:
     def become_opening(self, now: float) -> None:
         assert self.dialable(now), f"{self!r} must not be dialled now"
         self.state = LinkState.OPENING
-        self.is_passed_over = False
         self.changed_at = now
 
     def become_ready(self, now: float) -> None:

@@ -82,7 +82,6 @@ class Caller:
             balancing=balancing,
             log=environment.log,
         )
-        self.dispatcher.has_costly_dials = environment.has_tls
         self.connections = Connections(
             self.dispatcher,
             environment,

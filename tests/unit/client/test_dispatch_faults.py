@@ -244,36 +244,6 @@ def test_follower_is_rarely_asked_while_connection_to_leader_opens_slowly() -> N
     assert 2 <= asked <= 5
 
 
-@pytest.mark.parametrize("first_to_open", ["n2:1", "n3:1"])
-def test_tls_client_cancels_its_second_dial_only_if_it_has_reached_the_leader(first_to_open):
-    setup = Setup()
-    setup.dispatcher.has_costly_dials = True
-    setup.get(timeout=30)
-    setup.connect()
-    setup.break_link("n1:1")
-    setup.leader = "n2:1"
-    setup.dialled.clear()
-    setup.flush()
-    assert setup.dialled == ["n3:1"], "the jitter selects the second of the other nodes"
-    while "n2:1" not in setup.dialled:
-        setup.pass_time(0.05)
-        if setup.links["n1:1"].state is LinkState.OPENING:
-            setup.break_link("n1:1", "connection refused")
-    setup.open(first_to_open)
-    cancelled = [address for address, link in setup.links.items() if link.unwanted]
-    assert cancelled == (["n3:1"] if first_to_open == setup.leader else [])
-
-
-def test_new_tls_client_keeps_its_slow_dial_to_the_leader():
-    setup = Setup()
-    setup.dispatcher.has_costly_dials = True
-    setup.get(timeout=30)
-    setup.pass_time(0.6)
-    setup.dispatcher.route(GROUP).queries.clear()  # as if only the first hello had been awaited
-    setup.open("n2:1")
-    assert not setup.links[setup.leader].unwanted
-
-
 def test_failed_calls_do_not_accumulate_or_keep_their_errors_during_outage() -> None:
     setup = Setup()
     outcomes = [start(timeout=0.1) for start in (setup.get, setup.put) * 10]
