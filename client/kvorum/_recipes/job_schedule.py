@@ -29,7 +29,7 @@ SLEEP_SECONDS_MAX = 30.0
 """The longest sleep until a due time, because the leader's clock may be corrected meanwhile."""
 ERROR_PAUSE_SECONDS = 1.0
 FIRST_READ_SHARE = 0.1
-"""The share of the client's timeout after which a take skips a request that it can do without."""
+"""The share of the client's timeout after which a take stops waiting for an optional request."""
 MOVES_MAX = 32
 """The number of jobs in one txn. It stays below the default `transaction_operations_max`."""
 SCHEDULES_MAX = 1024
@@ -112,15 +112,20 @@ class Schedule:
         if scheduled:
             now_ms = await leader_time_ms(self._client, self._keys, None)
             for key in scheduled:
-                remaining_ms = int(key[-2 * DIGITS - 1 : -DIGITS - 1], 16) - now_ms
+                due_time = key.removeprefix(self._keys.later)[:DIGITS]
+                remaining_ms = int(due_time, 16) - now_ms
                 if remaining_ms > 0:
                     earliest, due_at = key, self._now() + remaining_ms / 1000
                     break
                 due.append(key)
-        if due and not (await self._move(due) and earliest):
-            due_at = self._now()  # more jobs may be due
-        elif due:  # let the jobs of a dense schedule accumulate
-            due_at = max(due_at, self._now() + CHECK_SECONDS)
+        if due:
+            has_moved = await self._move(due)
+            if has_moved and earliest is not None:
+                # Let the jobs of a dense schedule accumulate, so that one txn moves several.
+                due_at = max(due_at, self._now() + CHECK_SECONDS)
+            else:
+                # Another client was faster, or the next page may have more due jobs.
+                due_at = self._now()
         self._revision, self._earliest, self._due_at = page.revision, earliest, due_at
 
     async def _read(self) -> ScanResult:

@@ -103,7 +103,7 @@ def take_back(
         meta = None if replica.space in lost else stored_meta(old, replica.space)
         if meta is None or not is_in_log(meta, replica) or not is_readable(old, replica.space):
             continue
-        # With a new space, `old` no longer matches if the state check later rejects this state.
+        # A new space keeps `old` from being taken back again if the state check rejects this state.
         space = 1 + max([*engine.spaces(), *(one.space for one in replicas.values())])
         store_rows(engine, space, rows_of(old, replica.space))
         replicas[replica.group] = replace(
