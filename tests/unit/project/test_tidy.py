@@ -4,8 +4,8 @@ Each rule is a function that takes one parsed file, or all of them, and yields v
 violation states the location, the problem and the fix. The tests run every rule over the project,
 and also over an example violation to prove that the rule can fail.
 
-Checks that other tools perform are not repeated here: formatting and style (ruff), types (mypy) and
-import layering (import-linter).
+Checks that other tools perform are not repeated here: formatting, style and complexity (ruff),
+types (mypy) and import layering (import-linter).
 """
 
 import ast
@@ -20,8 +20,6 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 PRODUCT = ("client", "server", "cli", "proto")
-
-FUNCTION_LINES_MAX = 60
 
 ENTRY_POINTS = {
     "kvorum",
@@ -155,19 +153,6 @@ def dotted(node: ast.AST) -> str:
 
 
 # --- Per-file rules ---
-
-
-def functions_are_short(source: Source) -> Iterator[str]:
-    for function in source.functions:
-        length = (function.end_lineno or function.lineno) - function.lineno + 1
-        if ast.get_docstring(function):  # the docstring does not count
-            length -= (function.body[0].end_lineno or 0) - function.body[0].lineno + 1
-        if length > FUNCTION_LINES_MAX:
-            yield source.at(
-                function,
-                f"{function.name} has {length} lines, the limit is {FUNCTION_LINES_MAX}: keep the "
-                "branches here and extract straight-line code into functions",
-            )
 
 
 def no_todo_comments(source: Source) -> Iterator[str]:
@@ -327,7 +312,6 @@ def every_module_is_tested(sources: Sequence[Source]) -> Iterator[str]:
 
 
 FILE_RULES: tuple[Rule, ...] = (
-    functions_are_short,
     no_todo_comments,
     module_has_docstring,
     exceptions_are_named,
@@ -370,7 +354,6 @@ def test_project_follows_rule(rule: TreeRule, project: tuple[Source, ...]) -> No
 
 
 VIOLATIONS: tuple[tuple[Rule, str, str], ...] = (
-    (functions_are_short, "tests/x.py", "def f():\n" + "    x = 1\n" * 60),
     (no_todo_comments, "server/kvorum_server/x.py", "# TO" + "DO: everything"),
     (module_has_docstring, "tests/x.py", "x = 1"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept Exception: g()"),
