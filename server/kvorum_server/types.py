@@ -24,6 +24,8 @@ ReplicaId = int
 NodeId = int
 
 CATALOG_GROUP: GroupId = 0
+TO_THE_END: Final = b"\x00"
+"""The range end that means the end of the key space."""
 
 
 class EntryKind(enum.IntEnum):

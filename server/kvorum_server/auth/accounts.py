@@ -26,6 +26,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.levels import MONOTONIC_VERSIONS_LEVEL, REMOVED_NAMES_LEVEL, USERS_LEVEL
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_server.state_machine import CatalogRejection
+from kvorum_server.types import TO_THE_END
 
 M = TypeVar("M", User, Role, AuthState)
 
@@ -348,7 +349,7 @@ def _merge_grants(
             raise CatalogRejection("a grant must allow read, write or both")
         if not one.key and not one.range_end:
             raise CatalogRejection("a grant must specify a key or a range")
-        if one.range_end not in (b"", b"\x00") and one.range_end <= one.key:
+        if one.range_end not in (b"", TO_THE_END) and one.range_end <= one.key:
             raise CatalogRejection("the range_end of a grant must be greater than its key")
         read, write = found.get((one.key, one.range_end), (False, False))
         found[one.key, one.range_end] = read or one.read, write or one.write

@@ -29,9 +29,9 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
 from kvorum_proto.wire.transaction_ids import text_of
-from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, TO_THE_END, subject_of
+from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, subject_of
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.types import CATALOG_GROUP, GroupId
+from kvorum_server.types import CATALOG_GROUP, TO_THE_END, GroupId
 
 RECORDS_MAX = 1000
 """The maximum number of recorded denials per turn. Further denials are only counted."""

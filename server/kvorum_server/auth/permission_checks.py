@@ -21,8 +21,9 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.shorten import shorten
 from kvorum_server.auth.permissions import Capability, Permissions
-from kvorum_server.auth.subjects import EVERYTHING, TO_THE_END, subject_of
+from kvorum_server.auth.subjects import EVERYTHING, subject_of
 from kvorum_server.state_machine import SEQUENTIAL_DIGITS
+from kvorum_server.types import TO_THE_END
 
 LeaseKeys = Callable[[int], Iterable[bytes]]
 """Returns the keys attached to a lease."""

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import Literal, Self
 
 from kvorum_proto.command_pb2 import Grant, Role
-from kvorum_server.auth.subjects import FIRST_KEY, TO_THE_END, subject_of
+from kvorum_server.auth.subjects import FIRST_KEY, subject_of
+from kvorum_server.types import TO_THE_END
 
 Capability = Literal["members", "backup", "users", "status"]
 

@@ -12,10 +12,10 @@ Any other key that starts with a zero byte requires permission on all keys.
 
 from typing import Final
 
+from kvorum_server.types import TO_THE_END
+
 FIRST_KEY: Final = b"\x01"
 """The smallest key that an application can use. Keys that start with a zero byte are internal."""
-TO_THE_END: Final = b"\x00"
-"""The range_end that means the end of the key space."""
 EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 LOCK_KINDS: Final = (b"election", b"lock", b"read_write_lock", b"semaphore")
 

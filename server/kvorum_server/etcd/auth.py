@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from kvorum._cluster.members import _change as change_catalog
-from kvorum._operations import FIRST_KEY, TO_THE_END
+from kvorum._operations import FIRST_KEY
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
@@ -25,7 +25,7 @@ from kvorum_server.gateway.statuses import NO_LEADER, PERMISSION_DENIED, Failure
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.status import Status
-from kvorum_server.types import CATALOG_GROUP
+from kvorum_server.types import CATALOG_GROUP, TO_THE_END
 
 Named = TypeVar("Named", wire.User, wire.Role)
 

@@ -7,7 +7,7 @@ the prefix ``{NAME}`` to every key, and kvorum stores all keys with that prefix 
 
 from typing import Final
 
-from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, prefix_end
+from kvorum._operations import FIRST_KEY, RESERVED, prefix_end
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.levels import UNDO_HISTORY_LEVEL
@@ -19,6 +19,7 @@ from kvorum_server.gateway.subscription import has_leader_contact
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.status import Status
+from kvorum_server.types import TO_THE_END
 
 RESERVED_KEY: Final = kvorum_failure(
     Status.INVALID_ARGUMENT, "keys that begin with a zero byte are reserved; use another key"

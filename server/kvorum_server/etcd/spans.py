@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kvorum._operations import TO_THE_END
+from kvorum_server.types import TO_THE_END
 
 
 class Span(NamedTuple):

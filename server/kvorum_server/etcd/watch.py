@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from kvorum import Busy, Compacted, KvorumError
-from kvorum._operations import RESERVED, TO_THE_END
+from kvorum._operations import RESERVED
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.kv_pb2 import WatchCreate
@@ -26,6 +26,7 @@ from kvorum_server.gateway.subscription import (
     has_current_replica,
 )
 from kvorum_server.transport.status import Status
+from kvorum_server.types import TO_THE_END
 
 EMPTY_RANGE: Final = Failure(Status.INVALID_ARGUMENT, "mvcc: watcher range is empty")
 DUPLICATE_ID: Final = Failure(

@@ -19,8 +19,9 @@ from kvorum import (
     Unavailable,
 )
 from kvorum._kv.timeline import item_at
-from kvorum._operations import TO_THE_END, glob_of, prefix_end
+from kvorum._operations import glob_of, prefix_end
 from kvorum_server.gateway.overview import Json
+from kvorum_server.types import TO_THE_END
 
 READ_SECONDS = 2.0
 """The timeout of one read. It is short, so that the page stays usable without a quorum."""

@@ -23,8 +23,8 @@ from kvorum import (
 from kvorum._cluster.archives import archives_of
 from kvorum._cluster.problems import groups_without_quorum
 from kvorum._undo.reach import undo_since
+from kvorum_server.types import CATALOG_GROUP
 
-CATALOG_GROUP = 0
 STATUS_SECONDS = 1.0
 """The timeout for a node's status."""
 TOKENS = 1 << 64

@@ -14,7 +14,6 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 from kvorum_server.config import Config
-from kvorum_server.kv.commands.locks import TO_THE_END
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import EVENT_KEY, REVISION_MAX, events, mod_revision
 from kvorum_server.kv.versions.event_leases import leases_by_position
@@ -24,6 +23,7 @@ from kvorum_server.kv.versions.scan import READ_ROWS, Budget
 from kvorum_server.kv.versions.timeline import STEP_US_MAX, trailer_of
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_end, table_prefix
+from kvorum_server.types import TO_THE_END
 
 
 class Moment(NamedTuple):

@@ -32,6 +32,7 @@ from kvorum_server.http.rest.events import (
 )
 from kvorum_server.http.rest.exchange import item_document
 from kvorum_server.http.rest.urls import proxy_prefix
+from kvorum_server.types import TO_THE_END
 
 WATCH_PATH: Final = "/v1/watch"
 LIMIT_DEFAULT: Final = 100
@@ -65,10 +66,9 @@ class Ranges:
             own_slots, node_slots = backend.limits.page_slots(backend.connection, source)
             async with own_slots, node_slots:
                 start = after + b"\0" if after else start
-                # An end of one zero byte means that the range has no end.
                 scan = call.client.scan(
                     start,
-                    None if end == b"\0" else end,
+                    None if end == TO_THE_END else end,
                     limit=limit + 1,
                     keys_only=keys_only,
                     max_staleness=max_staleness,

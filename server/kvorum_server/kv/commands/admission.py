@@ -39,6 +39,7 @@ from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection, check_token, duplicate_key
 from kvorum_server.kv.sessions.request_ids import check_request
 from kvorum_server.state_machine import CATALOG_COMMANDS, SEQUENTIAL_DIGITS
+from kvorum_server.types import TO_THE_END
 
 RESERVED = b"\x00"
 
@@ -546,4 +547,4 @@ def _overlaps(start: bytes, range_end: bytes, keys: _Keys) -> bool:
     first, last = keys
     if not range_end:
         return first <= start <= last
-    return start <= last and (range_end == b"\x00" or first < range_end)
+    return start <= last and (range_end == TO_THE_END or first < range_end)

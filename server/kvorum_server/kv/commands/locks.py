@@ -15,6 +15,7 @@ from typing import NamedTuple
 from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.versions.mvcc import Versions
+from kvorum_server.types import TO_THE_END
 
 NOW = 1 << 64
 """A placeholder for the start time of a read, which is later than any real timestamp.
@@ -22,9 +23,6 @@ NOW = 1 << 64
 With this value as `asked_at`, ``may_read`` treats every existing write lock as older than the read.
 Any write lock on the key therefore blocks the read.
 """
-
-TO_THE_END = b"\x00"
-"""The range end that means the end of the key space."""
 
 
 class AppendLock(NamedTuple):

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from kvorum_proto.command_pb2 import Operation, Submission, TransactionPart
-from kvorum_server.kv.commands.locks import TO_THE_END, is_in_range, key_of
+from kvorum_server.kv.commands.locks import is_in_range, key_of
+from kvorum_server.types import TO_THE_END
 
 Span = tuple[bytes, bytes]
 """A key and a range end, as in commands. An empty range end means a single key."""

@@ -5,13 +5,14 @@ cannot fail at commit. Its key is locked, so no other write can interfere before
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart
-from kvorum_server.kv.commands.locks import TO_THE_END, LockTable, sequential_range
+from kvorum_server.kv.commands.locks import LockTable, sequential_range
 from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import mod_revision
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.mvcc import Versions, lease_of
 from kvorum_server.kv.versions.scan import Budget
+from kvorum_server.types import TO_THE_END
 
 
 class Intents:

@@ -30,6 +30,7 @@ from kvorum_server.storage.rows import (
     table_range,
     unescape,
 )
+from kvorum_server.types import TO_THE_END
 
 SEARCH_ROWS_PER_KEY: Final = 4
 """The cost of passing an absent key in the walk, in rows or events of the search."""
@@ -118,7 +119,7 @@ class PastRange:
             rest.range_end = unescape(last)
             remaining = {key for key in deletes if key < last}
             # As the end of a range, this smallest key would mean "no end".
-            if rest.range_end == b"\x00":
+            if rest.range_end == TO_THE_END:
                 return iter(())
         else:
             rest.key = unescape(last) + b"\x00"

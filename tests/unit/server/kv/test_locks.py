@@ -12,7 +12,8 @@ from kvorum_proto.command_pb2 import (
     RangeRead,
     TransactionPart,
 )
-from kvorum_server.kv.commands.locks import TO_THE_END, LockTable, is_in_range
+from kvorum_server.kv.commands.locks import LockTable, is_in_range
+from kvorum_server.types import TO_THE_END
 
 KEYS = [b"a", b"b", b"c", b"d"]
 RANGES = [
