@@ -9,13 +9,12 @@ import pytest
 
 from tests.chaos.network import NAMESPACES, environment, sweep
 from tests.chaos.permission import need_namespaces
+from tests.chaos.short_campaign import SECONDS, SEED
 from tests.chaos.topology import NAME_PREFIX
 from tests.kit.protocols import each_protocol
 
 pytestmark = pytest.mark.timeout(300)
 
-SEED, SECONDS = 2544, 22
-"""A schedule with a fault of every family, mostly aimed at the leader."""
 WAIT_TIMEOUT_SECONDS = 240
 
 

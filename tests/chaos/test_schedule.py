@@ -7,7 +7,7 @@ import pytest
 
 from tests.chaos.faults import Shape, Victim, family_of
 from tests.chaos.nemesis import FAULT_KINDS, FIRST_FAULT_SECONDS, is_network_fault, plan
-from tests.chaos.test_chaos import SECONDS, SEED
+from tests.chaos.short_campaign import SECONDS, SEED
 from tests.chaos.workload import (
     LEDGER,
     Workload,

@@ -18,7 +18,7 @@ from kvorum_server.config import Config
 from kvorum_server.options import load
 from tests.deploy.tools import DEPLOY
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
-from tests.unit.project.test_docs import ROOT
+from tests.kit.docs import ROOT
 
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
 

@@ -4,9 +4,7 @@ The manifests are rendered by ``kubectl``. The simulated pods use the variables 
 manifests define.
 """
 
-import base64
 import itertools
-import os
 import re
 import shutil
 import subprocess
@@ -23,26 +21,24 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from kvorum_server.config import Config
 from tests.chaos.permission import need_namespaces
+from tests.deploy.manifests import (
+    KUBERNETES,
+    NEWEST,
+    OLDEST,
+    PODS,
+    make_secret,
+    render,
+    write_secret,
+)
 from tests.deploy.pods import NAMESPACE, environment_of
-from tests.deploy.tools import DEPLOY, need, run
+from tests.deploy.tools import DEPLOY
 from tests.kit.certificates import Authority
-from tests.kit.cluster import UNREACHABLE
 
-KUBERNETES = DEPLOY / "kubernetes"
-OLDEST, NEWEST = "1.27", kubernetes_validate.latest_version()
-PODS = ["kvorum-0", "kvorum-1", "kvorum-2", "kvorum-3"]
 CSI_PREFIX = "csi.cert-manager.io/"
 USAGES = {
     "server auth": ExtendedKeyUsageOID.SERVER_AUTH,
     "client auth": ExtendedKeyUsageOID.CLIENT_AUTH,
 }
-
-
-def render(directory: Path) -> dict[tuple[str, str], Any]:
-    """Return the resources that Kustomize builds from `directory`, keyed by kind and name."""
-    need("kubectl")
-    found = yaml.safe_load_all(run("kubectl", "kustomize", directory))
-    return {(one["kind"], one["metadata"]["name"]): one for one in found}
 
 
 @pytest.fixture(scope="module")
@@ -89,44 +85,12 @@ def test_resources_refer_to_each_other_consistently(resources: dict[tuple[str, s
     assert int(environment["KVORUM_DISCOVERY_NODES"]) == nodes["replicas"]
 
 
-def make_secret(directory: Path, context_namespace: str, *arguments: str) -> Any:
-    """Run ``certificates.sh`` without a Kubernetes cluster, and return the printed Secret."""
-    need("kubectl")
-    config = {
-        "clusters": [{"name": "test", "cluster": {"server": f"http://{UNREACHABLE}"}}],
-        "contexts": [
-            {"name": "test", "context": {"cluster": "test", "namespace": context_namespace}}
-        ],
-        "current-context": "test",
-    }
-    (directory / "kubeconfig").write_text(yaml.safe_dump(config))
-    programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    result = subprocess.run(
-        [KUBERNETES / "certificates.sh", *arguments],
-        cwd=directory,
-        env=os.environ | {"PATH": programs, "KUBECONFIG": str(directory / "kubeconfig")},
-        stdout=subprocess.PIPE,
-        check=True,
-    )
-    return yaml.safe_load(result.stdout)
-
-
 def test_renewal_uses_namespace_of_the_context_and_keeps_all_pods(tmp_path: Path) -> None:
     first = make_secret(tmp_path, "", "1")
     renewed = make_secret(tmp_path, NAMESPACE, "0")
     assert [one["metadata"]["namespace"] for one in (first, renewed)] == ["default", NAMESPACE]
     assert renewed["data"]["ca.pem"] == first["data"]["ca.pem"]
     assert renewed["data"]["kvorum-0.pem"] != first["data"]["kvorum-0.pem"]
-
-
-def write_secret(directory: Path) -> None:
-    """Create certificates for four pods and unpack them into ``tls/``, as in a pod."""
-    secret = make_secret(directory, "other", "4", NAMESPACE)
-    assert (secret["kind"], secret["metadata"]["name"]) == ("Secret", "kvorum-tls")
-    assert "ca.key" not in secret["data"]
-    (directory / "tls").mkdir()
-    for name, content in secret["data"].items():
-        (directory / "tls" / name).write_bytes(base64.b64decode(content))
 
 
 def run_pods(pod: Any, directory: Path, volume_of: Callable[[str, str], Path]) -> None:

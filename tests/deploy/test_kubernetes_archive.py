@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.chaos.permission import need_namespaces
-from tests.deploy.test_kubernetes import KUBERNETES, NEWEST, OLDEST, PODS, render, write_secret
+from tests.deploy.manifests import KUBERNETES, NEWEST, OLDEST, PODS, render, write_secret
 from tests.deploy.tools import DEPLOY, run
 
 ARCHIVE = DEPLOY / "kubernetes-archive"

@@ -27,8 +27,8 @@ from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
 from tests.deploy.tools import DEPLOY, need, run
 from tests.kit.cluster import eventually, forking_nodes, free_ports
+from tests.kit.docs import ROOT, anchors
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
-from tests.unit.project.test_docs import ROOT, anchors
 
 CONFIG = DEPLOY / "prometheus/prometheus.yml"
 RULES = DEPLOY / "prometheus/kvorum.rules.yml"

@@ -28,7 +28,7 @@ from tests.chaos.permission import need_mounts
 from tests.deploy.tools import DEPLOY, need, need_root, run
 from tests.kit.certificates import Authority
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually, running_cluster
-from tests.unit.project.test_docs import ROOT
+from tests.kit.docs import ROOT
 
 SYSTEMD = DEPLOY / "systemd"
 EXPOSURE_MAX = 2.5

@@ -1,15 +1,12 @@
 """Runs the same etcdctl commands against etcd and kvorum, and compares their output."""
 
 import asyncio
-import contextlib
 import hashlib
 import io
 import json
-import os
 import re
-import shlex
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -17,9 +14,9 @@ import pytest
 from kvorum_proto.wire.backup_file import verify_backup
 from kvorum_server.config import Config
 from tests.etcd.differential.comparison import TAGGED
-from tests.integration.security.test_audit_log import Audit
+from tests.etcd.etcdctl import Etcdctl
+from tests.integration.support.audit_log import Audit
 from tests.kit.cluster import (
-    WAIT_TIMEOUT_SECONDS,
     Cluster,
     NodeProcess,
     eventually,
@@ -29,70 +26,6 @@ from tests.kit.cluster import (
 from tests.kit.etcd_server import running_etcd
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.kit.programs import require
-
-NORMALIZATIONS = (
-    (r'"(cluster_id|member_id|raft_term|ID|id|lease|leader)":-?\d+', r'"\1":N'),
-    (r"(https?://)?127\.0\.0\.1:\d+", "ADDRESS"),
-    (r"\b[0-9a-f]{11,16}\b|(?<=job/)\w+|(?<=boss/)\w+", "ID"),
-    (r"remaining\(\d+s\)", "remaining(Ns)"),
-    (r"took = \S+", "took = T"),
-)
-"""Replacements for the parts of the output that differ between any two clusters."""
-
-
-class Etcdctl:
-    """Runs etcdctl against one cluster. ``transcript`` has each command with normalized output."""
-
-    def __init__(self, endpoints: str, *options: str) -> None:
-        self.endpoints = endpoints
-        self._options = options
-        self.transcript: list[str] = []
-
-    @contextlib.asynccontextmanager
-    async def started(self, command: str) -> AsyncIterator[asyncio.subprocess.Process]:
-        """Run `command` in the background during the block."""
-        process = await asyncio.create_subprocess_exec(
-            require("etcdctl"),
-            *("--endpoints", self.endpoints, *self._options),
-            *(f"--{kind}-timeout={WAIT_TIMEOUT_SECONDS}s" for kind in ("dial", "command")),
-            *shlex.split(command),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            env={"PATH": os.environ["PATH"], "ETCDCTL_API": "3"},
-        )
-        try:
-            yield process
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
-
-    async def run(self, command: str, stdin: str = "") -> str:
-        """Run `command` to its end, and return its output without the client's log lines."""
-        async with self.started(command) as process:
-            output, _ = await process.communicate(stdin.encode())
-        text = re.sub(r'(?m)^\{"level".*\n', "", output.decode())
-        self._record(f"$ {command}\n{text}exit code {process.returncode}")
-        return text.strip()
-
-    async def run_all(self, script: str) -> None:
-        """Run each line of `script` as a command."""
-        for command in script.strip().splitlines():
-            await self.run(command.strip())
-
-    async def read(self, process: asyncio.subprocess.Process, count: int) -> list[str]:
-        """Return the next `count` lines that the background `process` prints."""
-        assert process.stdout is not None
-        async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
-            lines = [(await process.stdout.readline()).decode().rstrip("\n") for _ in range(count)]
-        self._record("\n".join(lines))
-        return lines
-
-    def _record(self, text: str) -> None:
-        for pattern, replacement in NORMALIZATIONS:
-            text = re.sub(pattern, replacement, text)
-        self.transcript += text.splitlines()
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum_cli.main import run
 from kvorum_proto.net.tls import TlsFiles
-from tests.etcd.test_etcdctl import Etcdctl
+from tests.etcd.etcdctl import Etcdctl
 from tests.kit.api_server import ApiClient, ApiError, ApiServer, Object, config_map
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,

@@ -17,7 +17,6 @@ from kvorum import TLS
 from kvorum_cli.exits import Exit
 from kvorum_cli.mirror.etcd_store import range_of
 from kvorum_proto import etcd_pb2 as etcd
-from tests.integration.manual.test_readme import ROOT, run, steps
 from tests.kit.certificates import Authority
 from tests.kit.cluster import (
     UNREACHABLE,
@@ -27,6 +26,7 @@ from tests.kit.cluster import (
     run_program,
     running_cluster,
 )
+from tests.kit.docs import ROOT, run, steps
 from tests.kit.etcd_server import CHANNEL_OPTIONS, member_commands, running_etcd
 from tests.kit.etcd_stub import EtcdStub
 from tests.kit.fork_server import KVORUM as FORKED_KVORUM

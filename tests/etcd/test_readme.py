@@ -1,6 +1,6 @@
 """Run the README's etcdctl commands, and compare their output with the page."""
 
-from tests.integration.manual.test_readme import DEFAULT_ENDPOINTS, run, steps, tour_block
+from tests.kit.docs import DEFAULT_ENDPOINTS, run, steps, tour_block
 from tests.kit.programs import require
 
 

@@ -17,7 +17,7 @@ from kvorum import AsyncClient, Put
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.etcd.watch_progress import NO_WATCH
 from kvorum_server.gateway import statuses
-from tests.integration.apis.test_grpc_faults import (
+from tests.integration.support.forwarders import (
     Network,
     cluster_behind,
     is_peer_stream_of_n3,

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from kvorum_server.node.last_backups import BACKUPS_FILE
-from tests.integration.coordination.test_transactions import CRASH_BEFORE_DECISION_SCRIPT
+from tests.integration.support.crashing_client import CRASH_BEFORE_DECISION_SCRIPT
 from tests.kit.cluster import NodeProcess, Program, eventually, running_cluster
 from tests.kit.shell import Shell
 

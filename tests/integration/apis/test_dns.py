@@ -21,7 +21,6 @@ import pytest
 from kvorum import AsyncClient
 from kvorum_proto.agreement import PROTOCOL_DEFAULT
 from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
-from tests.integration.manual.test_readme import run, steps
 from tests.integration.support.dig import dig, need_dig
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
@@ -31,6 +30,7 @@ from tests.kit.cluster import (
     eventually,
     free_ports,
 )
+from tests.kit.docs import run, steps
 from tests.kit.protocols import each_protocol
 
 ZONE = "kvorum.internal"

@@ -7,23 +7,20 @@ import re
 import shlex
 import signal
 import subprocess
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any, TypeVar, cast
 
 import grpc
 import grpc.aio
 import pytest
-from google.protobuf.message import Message
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from tests.integration.support.grpc_clients import need_grpcurl
 from tests.integration.support.node_js import run_script
+from tests.integration.support.store_calls import Caller, code_of
 from tests.kit.cluster import (
-    WAIT_TIMEOUT_SECONDS,
     Cluster,
-    NodeProcess,
     eventually,
     free_ports,
     running_cluster,
@@ -33,8 +30,6 @@ ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs/guide/other-languages.md").read_text(encoding="utf-8")
 COMMAND = re.compile(r"\$ (grpcurl -plaintext .*)\n([^$`]*)")
 
-M = TypeVar("M", bound=Message)
-
 
 @contextlib.asynccontextmanager
 async def new_cluster(directory: Path, count: int = 3, *options: str) -> AsyncIterator[Cluster]:
@@ -43,47 +38,6 @@ async def new_cluster(directory: Path, count: int = 3, *options: str) -> AsyncIt
         async with cluster.client() as kv:
             await kv.count()
         yield cluster
-
-
-class Caller:
-    """Calls the service at one node."""
-
-    def __init__(self, node: NodeProcess) -> None:
-        self.channel = grpc.aio.insecure_channel(node.address)
-
-    async def __aenter__(self) -> "Caller":
-        return self
-
-    async def __aexit__(self, *error: object) -> None:
-        await self.channel.close(None)
-
-    async def unary(
-        self, request: Message, response_type: type[M], timeout: float | None = WAIT_TIMEOUT_SECONDS
-    ) -> M:
-        """Make a unary call. The method name is derived from the request type."""
-        method = type(request).__name__.removesuffix("Request")
-        call = self.channel.unary_unary(
-            f"/kvorum.v1.Store/{method}", None, response_type.FromString
-        )
-        found = await call(request.SerializeToString(), timeout=timeout, wait_for_ready=True)
-        assert isinstance(found, response_type)
-        return found
-
-    def stream(
-        self, request: Message, response_type: type[M]
-    ) -> "grpc.aio.UnaryStreamCall[Any, M]":
-        """Make a server-streaming call."""
-        method = type(request).__name__.removesuffix("Request")
-        call = self.channel.unary_stream(
-            f"/kvorum.v1.Store/{method}", None, response_type.FromString
-        )
-        return call(request.SerializeToString())
-
-
-def code_of(error: grpc.aio.AioRpcError) -> str:
-    """Return the kvorum error code from the trailing metadata."""
-    metadata = cast(Iterable[tuple[str, str]], error.trailing_metadata())
-    return dict(metadata)["kvorum-error"]
 
 
 # --- The manual ---

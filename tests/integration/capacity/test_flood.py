@@ -1,14 +1,14 @@
 """Thousands of idle or malformed connections do not prevent clients from being served."""
 
 import asyncio
-import os
 import sys
 from pathlib import Path
 
 import pytest
 
 from kvorum import AsyncClient
-from tests.integration.security.test_tls import flags, security
+from tests.integration.support.certificates import flags, security
+from tests.integration.support.node_resources import open_files
 from tests.kit.certificates import Authority
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
@@ -26,11 +26,6 @@ MEMORY_KIB_MAX = 150_000
 
 FILES_MAX = 700
 """The node's open file limit, which is lower than the flood would need."""
-
-
-def open_files(node: NodeProcess) -> int:
-    """Return the number of open file descriptors of `node`."""
-    return len(os.listdir(f"/proc/{node.pid}/fd"))
 
 
 def memory_kib(node: NodeProcess) -> int:

@@ -5,7 +5,6 @@ Each test starts its own node with default options. The caps are on the growth o
 
 import asyncio
 import contextlib
-import re
 import signal
 import threading
 import zlib
@@ -22,6 +21,7 @@ from kvorum_server.transport.http2.budgets import REQUEST_BYTES_MAX
 from kvorum_server.transport.http2.engine import STREAM_WINDOW_BYTES
 from kvorum_server.transport.http2.messages import MESSAGE_BYTES_MAX
 from kvorum_server.transport.status import Status
+from tests.integration.support.node_resources import memory_mib
 from tests.kit import http2
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, eventually, running_cluster
 from tests.kit.http2 import ENHANCE_YOUR_CALM, Response, SocketClient, connected, frame, message
@@ -41,12 +41,6 @@ REQUESTS_MIB = 128
 """Twice the request budget, because buffers are copied as they grow."""
 REPLIES_MIB = 256
 """The default of ``replies_bytes_max``."""
-
-
-def memory_mib(node: NodeProcess, field: str) -> int:
-    found = re.search(rf"{field}:\s+(\d+) kB", Path(f"/proc/{node.pid}/status").read_text())
-    assert found is not None
-    return int(found[1]) >> 10
 
 
 class Harness:

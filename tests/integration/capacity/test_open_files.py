@@ -18,7 +18,7 @@ from kvorum_proto.wire.stream import ANSWER, HEAD
 from kvorum_server.clients.client_streams import WIRE_VERSION
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.transport.open_files import raise_open_file_limit
-from tests.integration.capacity.test_flood import open_files
+from tests.integration.support.node_resources import open_files
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
     Cluster,
@@ -29,7 +29,7 @@ from tests.kit.cluster import (
     loopback,
 )
 from tests.kit.etcd_stub import EtcdStub
-from tests.unit.server.http.test_http import ask
+from tests.unit.server.http.raw_requests import ask
 
 pytestmark = pytest.mark.slow
 

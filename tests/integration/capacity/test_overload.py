@@ -14,20 +14,12 @@ import pytest
 
 from kvorum import AsyncClient, KvorumError
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, Proposal, ServerFrame
+from tests.integration.support.leaders import PATIENT
 from tests.kit.cluster import Cluster, NodeProcess, eventually, running_cluster
 from tests.unit.server.multigroup.manager_setup import encoded, put
 
 pytestmark = pytest.mark.timeout(120)
 
-PATIENT = [
-    *("--election-ticks-min", "60", "--election-ticks-max", "120"),
-    *("--preferred-leader-wait-ms", "10min"),
-]
-"""Options that prevent unrelated term changes.
-
-On a shared test machine, a node may get no CPU time for half a second. Moving the catalog to its
-preferred leader would also start a new term.
-"""
 
 FLOODS = 3
 IN_FLIGHT = 300

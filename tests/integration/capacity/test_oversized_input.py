@@ -19,8 +19,8 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto import kv_pb2 as kv
 from kvorum_proto import store_pb2 as store
 from kvorum_server.http.bodies import UNSUPPORTED_ENCODINGS
-from tests.integration.capacity.test_grpc_bounds import memory_mib
-from tests.integration.security.test_revoked_calls import logged_in
+from tests.integration.support.node_resources import memory_mib
+from tests.integration.support.secure_node import logged_in
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.guarded import PASSWORD, GuardedCluster
 from tests.kit.http2 import connected

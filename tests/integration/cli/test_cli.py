@@ -11,7 +11,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,19 +19,9 @@ import pytest
 
 from kvorum_cli.main import run
 from kvorum_proto.levels import FEATURE_LEVEL
+from tests.integration.support.cli import PROGRAM, WAIT_TIMEOUT_SECONDS, up
 from tests.kit.cluster import Cluster, free_ports
 from tests.kit.shell import Shell
-
-PROGRAM = [sys.executable, "-c", "from kvorum_cli.main import main; main()"]
-WAIT_TIMEOUT_SECONDS = 90.0
-
-
-def up(data: Path, *options: str) -> subprocess.CompletedProcess[str]:
-    """Run `kvorum up --detach` to completion."""
-    command = [*PROGRAM, "up", "--detach", "--data", str(data), *options]
-    return subprocess.run(
-        command, capture_output=True, text=True, check=False, timeout=WAIT_TIMEOUT_SECONDS
-    )
 
 
 def pids(data: Path) -> dict[str, int]:

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.exits import Exit
-from kvorum_cli.main import run
-from tests.kit.guarded import CAPABILITIES, PASSWORD, GuardedCluster
-from tests.unit.cli.test_cli_docs import commands as cli_commands
+from tests.integration.support.cli import CliRunner
+from tests.kit.guarded import CAPABILITIES, GuardedCluster
+from tests.unit.cli.command_tree import commands as cli_commands
 
 TXN = b"when\nabsent other\nthen\nput x 1\n"
 
@@ -122,28 +122,6 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster
         yield cluster
     finally:
         cluster.end()
-
-
-class CliRunner:
-    """Runs CLI commands as a given user."""
-
-    def __init__(
-        self, cluster: GuardedCluster, capture: pytest.CaptureFixture[str], directory: Path
-    ) -> None:
-        (directory / "keys.jsonl").write_text('{"key": "imported", "value": "1"}\n')
-        self._capture = capture
-        self._directory = directory
-        password = directory / "password"
-        password.write_text(PASSWORD)
-        self._options = ["--endpoints", cluster.endpoints, "--tls-ca", cluster.ca]
-        self._options += ["--password-file", str(password), "--timeout", "10"]
-
-    def __call__(self, user: str, line: str, *options: str) -> tuple[int, str]:
-        """Run `line` as `user` and return the exit code and the output."""
-        self._capture.readouterr()
-        arguments = line.format(directory=self._directory).split()
-        code = run([*self._options, "--user", user, *options, *arguments])
-        return code, "".join(self._capture.readouterr())
 
 
 @pytest.fixture

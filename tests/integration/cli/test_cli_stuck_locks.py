@@ -11,7 +11,7 @@ from kvorum import PermissionDenied
 from kvorum._operations import RecipeKey
 from kvorum_cli.commands.locks import SHOWN_OWNER_BYTES
 from kvorum_cli.exits import Exit
-from tests.integration.cli.test_cli_permissions import CliRunner
+from tests.integration.support.cli import CliRunner
 from tests.kit.guarded import guarded_cluster
 
 HOSTILE = b"[/bold]\x1b[2J\n\xff" + b"x" * 5000

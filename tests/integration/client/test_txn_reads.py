@@ -26,7 +26,7 @@ from kvorum._core.results import TXN
 from kvorum._kv.txn_reads import complete_reads
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
-from tests.integration.apis.test_store import Caller, code_of
+from tests.integration.support.store_calls import Caller, code_of
 from tests.kit.cluster import Cluster, reusable_cluster
 from tests.kit.shell import Shell
 

@@ -1,55 +1,21 @@
 """Killed, paused and lagging nodes cause no lost writes and no stale reads."""
 
 import asyncio
-import contextlib
 import itertools
 import re
 import signal
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from kvorum import AsyncClient, KvorumError
-from tests.integration.support.history import History, work
+from tests.integration.support.history import History
 from tests.integration.support.http2_proxy import http2_proxies
+from tests.integration.support.load import CLIENTS, load
 from tests.kit.cluster import Cluster, NodeProcess, eventually, loopback, running_cluster
 from tests.kit.protocols import each_protocol
 
 pytestmark = pytest.mark.timeout(120)
-
-CLIENTS = 8
-
-
-@contextlib.asynccontextmanager
-async def load(cluster: Cluster, history: History) -> AsyncIterator[None]:
-    """Run client load while the ``async with`` block executes.
-
-    The clients complete 200 operations before the block starts, and another 200 after it ends.
-    """
-    stop = asyncio.Event()
-
-    async def progress(operations: int) -> None:
-        target = history.acknowledged + operations
-
-        async def reached() -> bool:
-            return history.acknowledged >= target
-
-        await eventually(reached, f"{operations} more operations are acknowledged")
-
-    async with contextlib.AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(cluster.client()) for _ in range(CLIENTS)]
-        workers = [
-            asyncio.create_task(work(kv, number, history, stop))
-            for number, kv in enumerate(clients)
-        ]
-        try:
-            await progress(200)
-            yield
-            await progress(200)
-        finally:
-            stop.set()
-            await asyncio.gather(*workers)
 
 
 async def test_leader_crash_with_mixed_transports_is_linearizable(tmp_path: Path) -> None:

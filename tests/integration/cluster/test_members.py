@@ -6,14 +6,21 @@ import json
 import os
 import signal
 import sys
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from kvorum import Membership
-from tests.integration.cluster.test_faults import load
 from tests.integration.support.history import History
+from tests.integration.support.load import load
+from tests.integration.support.members import (
+    add,
+    done,
+    kvorum,
+    membership,
+    newcomer,
+    node_of,
+    wait_for_removal,
+)
 from tests.kit.cluster import (
     UNREACHABLE,
     WAIT_TIMEOUT_SECONDS,
@@ -22,22 +29,11 @@ from tests.kit.cluster import (
     NodeProcess,
     eventually,
     loopback,
-    run_program,
     running_cluster,
 )
-from tests.kit.fork_server import KVORUM
 from tests.kit.protocols import each_protocol
 
 pytestmark = pytest.mark.timeout(180)
-
-
-@dataclass(frozen=True)
-class CommandResult:
-    """The result of a CLI command."""
-
-    code: int
-    output: str
-    error_output: str
 
 
 async def started(endpoints: str, *arguments: str) -> asyncio.subprocess.Process:
@@ -53,25 +49,6 @@ async def started(endpoints: str, *arguments: str) -> asyncio.subprocess.Process
         stderr=asyncio.subprocess.PIPE,
         env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
     )
-
-
-async def kvorum(cluster: Cluster, *arguments: str) -> CommandResult:
-    """Run ``kvorum`` to completion."""
-    argv = ("--endpoints", cluster.endpoints, "--timeout", "30", *arguments)
-    ended = await asyncio.to_thread(run_program, KVORUM, *argv)
-    return CommandResult(ended.returncode, ended.stdout, ended.stderr)
-
-
-async def done(cluster: Cluster, *arguments: str) -> str:
-    """Run ``kvorum``, assert that it succeeds, and return its output."""
-    answer = await kvorum(cluster, *arguments)
-    assert answer.code == 0, answer
-    return answer.output
-
-
-async def membership(cluster: Cluster) -> Membership:
-    async with cluster.client() as kv:
-        return await kv.membership()
 
 
 async def identities(cluster: Cluster) -> dict[str, int]:
@@ -95,27 +72,6 @@ async def settled(cluster: Cluster, *expected: str) -> None:
     await eventually(holds, f"the members are {expected}, in every group")
 
 
-async def newcomer(
-    cluster: Cluster, directory: Path, name: str, location: Location, command: str
-) -> NodeProcess:
-    """Start a node with the `command` that the CLI printed for it."""
-    argv = command.split()
-    members = argv[argv.index("--join") + 1]
-    printed = f"kvorum-server --name {name} --listen {location.address} --join {members}"
-    assert command == printed
-    node = NodeProcess(name, location, directory, ["--join", members])
-    cluster.nodes.append(node)
-    node.start()
-    return node
-
-
-async def add(cluster: Cluster, directory: Path, name: str, *options: str) -> NodeProcess:
-    (location,) = loopback(1)
-    arguments = ["member", "add", name, location.address, *options, "--output", "json"]
-    answer = json.loads(await done(cluster, *arguments))
-    return await newcomer(cluster, directory, name, location, answer["start"])
-
-
 async def replace(cluster: Cluster, directory: Path, old: str, name: str) -> None:
     """Run ``member replace --wait``, and start the new node while the command waits."""
     (location,) = loopback(1)
@@ -130,17 +86,6 @@ async def replace(cluster: Cluster, directory: Path, old: str, name: str) -> Non
     await newcomer(cluster, directory, name, location, second.decode().strip())
     output, error_output = await process.communicate()
     assert output.decode() == f"{name} has replaced {old}\n", error_output.decode()
-
-
-def node_of(cluster: Cluster, name: str) -> NodeProcess:
-    return next(node for node in cluster.nodes if node.name == name)
-
-
-async def wait_for_removal(cluster: Cluster, name: str) -> None:
-    """Wait for a removed node to exit, and drop it from `cluster`."""
-    node = node_of(cluster, name)
-    assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
-    cluster.nodes.remove(node)
 
 
 @each_protocol

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cluster.test_members import add, done, kvorum, wait_for_removal
+from tests.integration.support.members import add, done, kvorum, wait_for_removal
 from tests.kit.cluster import Cluster, eventually, running_cluster
 
 pytestmark = pytest.mark.timeout(180)

@@ -12,13 +12,13 @@ from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, ZoneView
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.types import CATALOG_GROUP
+from tests.integration.support.discovery import discovering, wait_for_log_line
 from tests.kit.cluster import (
     Cluster,
     Location,
     NodeProcess,
     eventually,
     free_ports,
-    loopback,
 )
 
 
@@ -26,25 +26,6 @@ def known(nodes: Sequence[NodeProcess]) -> ZoneView:
     """Return a DNS zone that lists `nodes`."""
     records = [(node.name, *node.address.split(":")) for node in nodes]
     return ZoneView(tuple(KnownNode(name, host, int(port)) for name, host, port in records))
-
-
-def discovering(directory: Path, names: Sequence[str], server: str) -> list[NodeProcess]:
-    """Return nodes that discover each other through the DNS server at `server`."""
-    arguments = ["--discovery-srv", f"srv://{server}/_kvorum._tcp.kvorum.test"]
-    return [
-        NodeProcess(name, location, directory, arguments)
-        for name, location in zip(names, loopback(len(names)), strict=True)
-    ]
-
-
-async def wait_for_log_line(node: NodeProcess, text: str) -> None:
-    """Wait until the log of `node` contains `text`."""
-
-    async def is_logged() -> bool:
-        assert node.running, node.log
-        return text in node.log
-
-    await eventually(is_logged, f"{node.name} logs {text!r}")
 
 
 async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> None:

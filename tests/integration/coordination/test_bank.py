@@ -11,7 +11,7 @@ import pytest
 
 from kvorum import AsyncClient
 from kvorum._core.routing import CATALOG_GROUP
-from tests.integration.cluster.test_members import add, done, membership, node_of, wait_for_removal
+from tests.integration.support.members import add, done, membership, node_of, wait_for_removal
 from tests.kit.cluster import Cluster, NodeProcess, Program, eventually, running_cluster
 
 pytestmark = pytest.mark.timeout(240)

@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from kvorum import DiskFull, QueueCounts
-from tests.integration.recovery.test_archive import Site, now_us
+from tests.integration.support.archive import Site, now_us
 from tests.integration.support.released import RELEASES, installed
 from tests.kit import retried_work
 from tests.kit.cluster import Cluster, Program, eventually, run_program, running_cluster

@@ -18,6 +18,7 @@ from kvorum import (
 )
 from kvorum._transactions.methods import Outcome
 from kvorum_cli.exits import Exit
+from tests.integration.support.crashing_client import CRASH_BEFORE_DECISION_SCRIPT
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
     Cluster,
@@ -30,21 +31,6 @@ from tests.kit.shell import Shell
 ACCOUNTS = [f"account/{number}" for number in range(8)]
 CLIENTS = 4
 TRANSFERS = 15
-
-
-CRASH_BEFORE_DECISION_SCRIPT = """
-from kvorum._transactions.coordinator import Coordinator
-from kvorum_proto.wire.transaction_ids import text_of
-prepared = Coordinator._prepared
-def stop(self, answers):
-    prepared(self, answers)
-    print(text_of(self._identity), flush=True)
-    threading.Event().wait()
-Coordinator._prepared = stop
-with kv.transaction(timeout=3) as t:
-    for number in range(8):
-        t.put(f"account/{number}", "never")
-"""
 
 
 @pytest.fixture(scope="module")

@@ -6,29 +6,18 @@ any text.
 """
 
 import asyncio
-import os
 import re
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from tests.kit.cluster import UNREACHABLE, free_ports, running_cluster
+from tests.kit.docs import DEFAULT_ENDPOINTS, ROOT, run, steps, tour_block
 
-ROOT = Path(__file__).resolve().parents[3]
-DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
 TIME = re.compile(r"\d{4}-\d\d-\d\dT[\d:.+-]+")
 
 pytestmark = pytest.mark.timeout(120)
-
-
-def tour_block(page: str, language: str, comment: str = "tour") -> str:
-    """Return the fenced `language` block that follows the HTML comment `comment` in `page`."""
-    pattern = rf"<!-- {comment}:[^>]*-->\n```{language}\n(.*?)```"
-    blocks = re.findall(pattern, (ROOT / page).read_text(), re.DOTALL)
-    assert len(blocks) == 1, f"one {language} block of {page} is the {comment}"
-    return str(blocks[0])
 
 
 def output_after(page: str, block: str) -> str:
@@ -37,35 +26,6 @@ def output_after(page: str, block: str) -> str:
     match = re.search(r"```text\n(.*?)```", rest, re.DOTALL)
     assert match is not None
     return match[1]
-
-
-def run(command: list[str] | str, endpoints: str, directory: Path) -> str:
-    """Run `command` and return its interleaved standard output and standard error."""
-    scripts = Path(sys.executable).parent
-    environment = os.environ | {
-        "PATH": f"{scripts}{os.pathsep}{os.environ['PATH']}",
-        "KVORUM_ENDPOINTS": endpoints,
-        "NO_COLOR": "1",
-    }
-    done = subprocess.run(
-        command,
-        shell=isinstance(command, str),
-        cwd=directory,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=100,
-        check=False,
-    )
-    return done.stdout
-
-
-def steps(block: str) -> list[tuple[str, str]]:
-    """Split a console block into pairs of command and expected output."""
-    parts = re.split(r"^\$ (.*)\n", block, flags=re.MULTILINE)
-    return list(zip(parts[1::2], parts[2::2], strict=True))
 
 
 @pytest.mark.parametrize(

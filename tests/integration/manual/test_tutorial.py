@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.manual.test_readme import ROOT, run, steps, tour_block
 from tests.kit.cluster import UNREACHABLE, eventually, free_ports
+from tests.kit.docs import ROOT, run, steps, tour_block
 from tests.kit.programs import require
 
 PAGE = "docs/guide/tutorial.md"

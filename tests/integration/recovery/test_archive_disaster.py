@@ -20,7 +20,7 @@ from kvorum._archive.errors import ArchiveError
 from kvorum._archive.lookup import locate, time_text
 from kvorum._archive.state import archived_state
 from kvorum_proto.times import from_microseconds
-from tests.integration.recovery.test_archive import contents, now_us
+from tests.integration.support.archive import contents, now_us
 from tests.kit.cluster import LONG_TTL, WAIT_TIMEOUT_SECONDS, NodeProcess, run_program
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster

@@ -10,7 +10,7 @@ from kvorum._archive.lookup import locate
 from kvorum._archive.merge import Merge
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.wire.backup_file import BackupLease, BackupReader, LeasesBlock
-from tests.integration.recovery.test_archive import Site, now_us
+from tests.integration.support.archive import Site, now_us
 from tests.kit.cluster import running_cluster
 
 PARTITIONS = 4

@@ -9,7 +9,7 @@ import pytest
 
 from kvorum import ClusterStatus, problems_of
 from kvorum._archive.store import StoreFull
-from tests.integration.recovery.test_archive import Site, SmallDisk
+from tests.integration.support.archive import Site, SmallDisk
 from tests.kit.cluster import run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 

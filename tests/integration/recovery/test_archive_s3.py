@@ -15,7 +15,7 @@ from kvorum._archive.s3_store import S3Store
 from kvorum._archive.store import StoreFailed
 from kvorum._archive.upkeep import check_store
 from kvorum_cli.main import run
-from tests.integration.upgrades.test_released_data import unpack_file
+from tests.integration.support.released_data import unpack_file
 from tests.kit.cluster import free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

@@ -1,10 +1,6 @@
 """A follower handles disk snapshots, wrong clocks, damage and restarts without an operator."""
 
-import asyncio
-import os
 import shutil
-import sys
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -12,15 +8,14 @@ from kvorum._archive.lookup import NotCovered, locate
 from kvorum._archive.state import archived_state
 from kvorum._archive.store import DirectoryStore, StoreFailed
 from kvorum._archive.upkeep import DAY_US, is_base_due
-from tests.integration.recovery import test_archive
-from tests.integration.recovery.test_archive import Site, now_us
+from tests.integration.support.archive import Site, cluster, follower, following, now_us, site
 from tests.integration.support.released import RELEASES, installed
-from tests.kit.cluster import Cluster, python_path, run_program, running_cluster
+from tests.kit.cluster import Cluster, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 
 pytestmark = pytest.mark.slow
 
-cluster, site, follower = test_archive.cluster, test_archive.site, test_archive.follower
+__all__ = ["cluster", "follower", "site"]
 
 SHIFTED_CLOCK = """
 import pathlib, time
@@ -37,25 +32,6 @@ class AppendOnlyDisk(DirectoryStore):
 
 def newest(site):
     return locate(str(site.root), None)[1]
-
-
-@asynccontextmanager
-async def following(cluster, site, modules=None):
-    """Run the command until its first save, and send SIGTERM after the block."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "kvorum", "backup", "follow", site.root, "--interval", "300"),
-        env=os.environ
-        | {"KVORUM_ENDPOINTS": cluster.endpoints, "PYTHONPATH": python_path(modules)},
-        stdout=asyncio.subprocess.PIPE,
-    )
-    try:
-        while b"saving the changes" not in (line := await process.stdout.readline()):
-            assert line
-        yield
-    finally:
-        process.terminate()
-        await process.communicate()
-    assert process.returncode == 0
 
 
 async def save_with_release_0_5(cluster, site):

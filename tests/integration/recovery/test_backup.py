@@ -37,7 +37,7 @@ from kvorum_proto.wire.backup_file import (
     encode_item,
     verify_backup,
 )
-from tests.integration.cli.test_cli import up
+from tests.integration.support.cli import up
 from tests.kit.cluster import (
     UNREACHABLE,
     Cluster,

@@ -12,7 +12,7 @@ import pytest
 
 from kvorum_cli.main import run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
-from tests.unit.server.offline.test_restore import command, file_of
+from tests.unit.server.offline.restore_setup import command, file_of
 
 pytestmark = pytest.mark.slow
 

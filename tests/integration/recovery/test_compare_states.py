@@ -4,8 +4,7 @@ import signal
 
 from kvorum._cluster.status import compare_states, request
 from kvorum_proto.wire.stream import dial
-from tests.integration.capacity.test_overload import PATIENT
-from tests.integration.upgrades.test_releases import lead_once
+from tests.integration.support.leaders import PATIENT, lead_once
 from tests.kit.cluster import UNREACHABLE, WAIT_TIMEOUT_SECONDS, eventually, running_cluster
 
 

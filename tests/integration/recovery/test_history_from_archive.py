@@ -7,7 +7,7 @@ import pytest
 from kvorum import AsyncClient, InvalidRequest, SeveralPartitions
 from kvorum._archive.change_search import BATCH_SEGMENTS
 from kvorum._undo.archived_history import ArchivedSelection
-from tests.integration.recovery.test_archive import Site
+from tests.integration.support.archive import Site
 from tests.kit.cluster import run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import guarded_cluster

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.manual.test_readme import run, steps
 from tests.kit.cluster import eventually, free_ports
+from tests.kit.docs import run, steps
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/operate/backup-and-repair.md"
 TEXT = PAGE.read_text("utf-8") + Path(__file__).with_name("drills.md").read_text("utf-8")

@@ -34,9 +34,9 @@ from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.times import parse_time
 from kvorum_proto.wire.backup_file import BackupWriter, encode_item
 from kvorum_proto.wire.tokens import partition_of
-from tests.integration.cli.test_cli import up
+from tests.integration.support.cli import up
 from tests.integration.support.released import RELEASES, raise_level
-from tests.integration.upgrades.test_released_data import unpack
+from tests.integration.support.released_data import unpack
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
     eventually,

@@ -1,11 +1,9 @@
 """The audit log of real nodes: the caller's address, and one line for each rejection."""
 
 import asyncio
-import json
 import socket
 from base64 import b64encode
 from pathlib import Path
-from typing import Any
 
 import grpc
 import grpc.aio
@@ -16,33 +14,11 @@ from kvorum._core.results import PUT
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.levels import ORIGIN_LEVEL
+from tests.integration.support.audit_log import Audit
 from tests.integration.support.released import raise_level
-from tests.kit.cluster import LONG_TTL, eventually, run_program, running_cluster
+from tests.kit.cluster import LONG_TTL, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
-
-Line = dict[str, Any]
-
-
-class Audit:
-    """The audit log that all nodes of a cluster append to."""
-
-    def __init__(self, directory: Path) -> None:
-        self._path = directory / "audit.log"
-        self.options = ("--audit-log", str(self._path), "--audit-prefixes", "billing/, team/")
-
-    def lines(self, **fields: str) -> list[Line]:
-        lines = map(json.loads, self._path.read_text().splitlines())
-        return [line for line in lines if fields.items() <= {k: str(line[k]) for k in line}.items()]
-
-    async def line(self, **fields: str) -> Line:
-        """Wait for a line with these fields, and return the first."""
-
-        async def is_written() -> bool:
-            return bool(self.lines(**fields))
-
-        await eventually(is_written, f"the audit log has a line with {fields}")
-        return self.lines(**fields)[0]
 
 
 def get_page(

@@ -21,19 +21,18 @@ from kvorum import (
     TLS,
     AsyncClient,
     InvalidRequest,
-    KvorumError,
     PermissionDenied,
     RevokedCertificate,
     Transport,
     Unauthenticated,
     problems_of,
 )
-from kvorum_cli.certificates import Certificate, read_certificates
 from kvorum_cli.exits import Exit
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.discovery.search import belongs_to_cluster
 from kvorum_server.transport.node_tls import NodeDialler
+from tests.integration.support.certificates import client_with, expect_status_error, serial_of
 from tests.kit.cluster import (
     WAIT_TIMEOUT_SECONDS,
     NodeProcess,
@@ -45,31 +44,6 @@ from tests.kit.fork_server import KVORUM, SERVER
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
 each_transport = pytest.mark.parametrize("transport", get_args(Transport))
-
-
-def serial_of(path: str | Path) -> str:
-    return Certificate.of(read_certificates(Path(path))[0]).serial
-
-
-def client_with(files: TlsFiles, endpoints: str, transport: Transport = "frames") -> AsyncClient:
-    tls = TLS(files.ca, files.certificate, files.key)
-    return AsyncClient(endpoints, tls=tls, transport=transport, timeout=WAIT_TIMEOUT_SECONDS)
-
-
-async def expect_status_error(files: TlsFiles, node: NodeProcess, text: str) -> KvorumError:
-    """Wait until a node rejects a certificate with an error that contains `text`."""
-    errors: list[KvorumError] = []
-
-    async def is_rejected() -> bool:
-        async with client_with(files, node.address) as client:
-            try:
-                await client.status(node.address)
-            except KvorumError as error:
-                errors.append(error)
-        return bool(errors) and text in str(errors[-1])
-
-    await eventually(is_rejected, f"{node.name} reports {text!r}")
-    return errors[-1]
 
 
 async def stop(node: NodeProcess) -> None:

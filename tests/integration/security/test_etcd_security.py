@@ -1,7 +1,6 @@
 """Permissions, limits, audit records and metrics of etcd's API, over gRPC and as JSON."""
 
 import asyncio
-import contextlib
 import json
 import re
 import signal
@@ -15,7 +14,6 @@ import grpc.aio
 import pytest
 from google.protobuf import json_format
 
-from kvorum import TLS, AsyncClient
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import Identity
@@ -24,14 +22,13 @@ from kvorum_server.etcd.rejected_watch import REASON
 from kvorum_server.http.etcd_gateway import PATHS
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin, requirement_of
 from kvorum_server.transport.status import Status
-from tests.integration.security.test_audit_log import Audit
-from tests.kit.certificates import Authority
+from tests.integration.support.audit_log import Audit
+from tests.integration.support.secure_node import OWN_CONNECTION, secure_channel, tls_node
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, eventually, running_cluster
-from tests.kit.etcd_stub import UNLIMITED, EtcdStub
+from tests.kit.etcd_stub import EtcdStub
 from tests.kit.etcd_watch import WatchClient
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.kit.local_etcd_api import failure
-from tests.kit.local_node import local_node
 
 METHODS = {
     method.name: f"{PACKAGES.get(service.name, DEFAULT_PACKAGE)}.{service.name}/{method.name}"
@@ -52,7 +49,6 @@ WRONG_PASSWORD = (
 TOO_MANY = ("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
 WATCH_DENIED = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
 WATCH_INVALID_TOKEN = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
-OWN_CONNECTION = (*UNLIMITED, ("grpc.use_local_subchannel_pool", 1))
 
 
 class Rejected(Exception):
@@ -124,11 +120,6 @@ class Caller:
         except Rejected as rejection:
             return rejection.args
         return ()
-
-
-def secure_channel(address: str, ca: str) -> grpc.aio.Channel:
-    credentials = grpc.ssl_channel_credentials(Path(ca).read_bytes())
-    return grpc.aio.secure_channel(address, credentials, OWN_CONNECTION)
 
 
 @pytest.fixture(scope="module")
@@ -535,25 +526,6 @@ async def test_revoked_permission_cancels_only_its_watch(guarded: GuardedCluster
         await kv.put("team/kept", "visible")
         response = await watch.read()
         assert (response.watch_id, response.events[0].kv.value) == (kept.watch_id, b"visible")
-
-
-@contextlib.asynccontextmanager
-async def tls_node(
-    directory: Path, **options: Any
-) -> AsyncIterator[tuple[Any, AsyncClient, EtcdStub]]:
-    """Yield an in-process node with TLS and the user ``root``, and a client of each API."""
-    authority = Authority(directory / "certificates")
-    files, root = authority.node("n1"), authority.user("root")
-    options |= {"tls_certificate": files.certificate, "tls_key": files.key, "tls_ca": files.ca}
-    async with (
-        local_node(directory / "n1", tls_client_certificates="optional", **options) as node,
-        AsyncClient(node.config.listen, tls=TLS(root.ca, root.certificate, root.key)) as kv,
-        secure_channel(node.config.listen, files.ca) as channel,
-    ):
-        stub = EtcdStub(channel)
-        await kv.add_user("root", password=PASSWORD)
-        await stub.UserGrantRole(pb.AuthUserGrantRoleRequest(user="root", role="root"))
-        yield node, kv, stub
 
 
 async def open_streams(stub: EtcdStub, **options: Any) -> list[Any]:

@@ -13,12 +13,13 @@ from typing import Any
 import grpc
 import pytest
 
-from kvorum import TLS, AsyncClient, PermissionDenied, Unauthenticated, Watch
+from kvorum import AsyncClient, PermissionDenied, Unauthenticated, Watch
 from kvorum._cluster.identity import IdentityMethods
 from kvorum_cli.main import run
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
+from tests.integration.support.certificates import with_certificate
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually
 from tests.kit.etcd_stub import EtcdStub
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
@@ -29,12 +30,6 @@ from tests.kit.store_stub import final_status, read_changes, start_call
 async def cluster(tmp_path: Path) -> AsyncIterator[GuardedCluster]:
     async with guarded_cluster(tmp_path, 1) as cluster:
         yield cluster
-
-
-def with_certificate(cluster: GuardedCluster, owner: str, **options: Any) -> AsyncClient:
-    files = cluster.authority.user(owner)
-    tls = TLS(files.ca, files.certificate, files.key)
-    return AsyncClient(cluster.endpoints, tls=tls, timeout=WAIT_TIMEOUT_SECONDS, **options)
 
 
 async def next_value(watch: Watch) -> bytes:

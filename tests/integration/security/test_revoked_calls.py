@@ -11,9 +11,8 @@ from kvorum_proto.cluster_pb2 import BackupRequest
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_proto.wire.stream import StreamBroken, dial
 from kvorum_server.transport.status import Status
-from tests.integration.security.test_etcd_security import tls_node
+from tests.integration.support.secure_node import logged_in
 from tests.kit.cluster import eventually
-from tests.kit.guarded import PASSWORD
 from tests.kit.http2 import WINDOW_MAX, connected, message
 from tests.kit.local_etcd_api import failure
 
@@ -25,18 +24,6 @@ REVOCATIONS = {
     "read and write": lambda kv: kv.revoke("app", prefix="", read=True, write=True),
     "write": lambda kv: kv.revoke("app", prefix="", write=True),
 }
-
-
-@contextlib.asynccontextmanager
-async def logged_in(directory, **options):
-    """Yield a node, its administrator's client, an etcd stub and the metadata of a user."""
-    async with tls_node(directory, **options) as (node, kv, stub):
-        await kv.add_role("app")
-        await kv.grant("app", prefix="", read=True, write=True, capabilities=["backup"])
-        await kv.add_user("app", password=PASSWORD, roles=["app"])
-        await stub.AuthEnable(etcd.AuthEnableRequest())
-        login = await stub.Authenticate(etcd.AuthenticateRequest(name="app", password=PASSWORD))
-        yield node, kv, stub, [("token", login.token)]
 
 
 async def revoke_token(kind, kv, stub, metadata):

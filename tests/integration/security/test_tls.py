@@ -8,25 +8,14 @@ from typing import get_args
 
 import pytest
 
-from kvorum import TLS, KvorumError, Transport
-from tests.integration.cluster.test_faults import load
-from tests.integration.cluster.test_nodes_find_nodes import discovering, wait_for_log_line
+from kvorum import KvorumError, Transport
+from tests.integration.support.certificates import flags, security
+from tests.integration.support.discovery import discovering, wait_for_log_line
 from tests.integration.support.history import History
+from tests.integration.support.load import load
 from tests.kit.certificates import Authority
 from tests.kit.cluster import Cluster, NodeProcess, eventually, free_ports
 from tests.kit.tiers import slow_after
-
-
-def flags(authority: Authority, name: str) -> list[str]:
-    """Issue a certificate for the node `name` and return its TLS options."""
-    files = authority.node(name)
-    return ["--tls-certificate", files.certificate, "--tls-key", files.key, "--tls-ca", files.ca]
-
-
-def security(authority: Authority) -> TLS:
-    """Issue a user certificate and return the client's TLS settings."""
-    files = authority.user("ann")
-    return TLS(files.ca, files.certificate, files.key)
 
 
 @pytest.mark.parametrize("transport", slow_after(1, get_args(Transport)))

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import Malformed, PermissionDenied
 from kvorum_cli.main import run
-from tests.integration.security.test_identity import with_certificate
+from tests.integration.support.certificates import with_certificate
 from tests.integration.support.released import RELEASES, installed
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Program, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster

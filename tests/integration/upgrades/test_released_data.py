@@ -1,36 +1,20 @@
 """The data directories and backups that earlier releases wrote open with all their contents."""
 
-import json
 import shutil
-import tarfile
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from kvorum import PermissionDenied
 from kvorum_proto.levels import FEATURE_LEVEL
 from tests.integration.support.released import RELEASES, Release, raise_level, wait_for_level
-from tests.integration.upgrades.write_released_data import ARCHIVES, cluster_for, contents
+from tests.integration.support.released_data import unpack
+from tests.integration.upgrades.write_released_data import cluster_for, contents
 from tests.kit.cluster import Cluster, run_program
 from tests.kit.fork_server import SERVER
 from tests.kit.guarded import GuardedCluster
 
 pytestmark = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.version)
-
-
-def unpack(release: Release, directory: Path) -> Any:
-    """Unpack the data that `release` wrote, and return the expected items and leases."""
-    return unpack_file(release.version, directory)
-
-
-def unpack_file(name: str, directory: Path) -> Any:
-    with tarfile.open(ARCHIVES / f"{name}.tar.xz") as archive:
-        for member in archive:
-            if (file := archive.extractfile(member)) is not None:
-                (directory / member.name).parent.mkdir(parents=True, exist_ok=True)
-                (directory / member.name).write_bytes(file.read())
-    return json.loads((directory / "contents.json").read_text())
 
 
 async def check_users_and_upgrade(cluster: Cluster, release: Release) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.integration.support.leaders import lead_once
 from tests.integration.support.released import RELEASES, Release, installed, wait_for_level
 from tests.kit.cluster import (
     Cluster,
@@ -70,24 +71,6 @@ async def replace(cluster: Cluster, node: NodeProcess, modules: Path) -> None:
         return all(group.leader and group.lag < 1000 for group in status.groups)
 
     await eventually(has_rejoined, f"{node.name} has rejoined")
-
-
-async def lead_once(cluster: Cluster, node: NodeProcess) -> None:
-    """Make `node` the leader of group 0, which stores the cluster's metadata.
-
-    The cluster does not rebalance this group's leadership, so it does not undo the transfer.
-    """
-    async with cluster.client() as kv:
-
-        async def is_leader() -> bool:
-            status = await cluster.status(node)
-            if status is None or status.groups[0].role != "leader":
-                await kv.transfer_leadership(0, node.name)
-                return False
-            return True
-
-        await eventually(is_leader, f"{node.name} leads")
-        await kv.membership()
 
 
 async def check_replicas_agree(cluster: Cluster) -> None:

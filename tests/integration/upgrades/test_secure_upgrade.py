@@ -10,7 +10,7 @@ from kvorum import AsyncClient, InvalidRequest, PermissionDenied, Unauthenticate
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.net.tls import TlsFiles
 from kvorum_proto.wire import stream
-from tests.integration.security.test_certificate_access import (
+from tests.integration.support.certificates import (
     client_with,
     expect_status_error,
     serial_of,

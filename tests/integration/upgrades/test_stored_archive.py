@@ -6,10 +6,9 @@ import pytest
 
 from kvorum._archive.segment_file import FORMAT
 from kvorum_proto.levels import FEATURE_LEVEL
-from tests.integration.recovery.test_archive import Site, now_us
-from tests.integration.recovery.test_archive_unattended import following
+from tests.integration.support.archive import Site, following, now_us
 from tests.integration.support.released import RELEASES, installed, raise_level
-from tests.integration.upgrades.test_released_data import unpack_file
+from tests.integration.support.released_data import unpack_file
 from tests.integration.upgrades.write_released_data import MONTH_SECONDS, contents
 from tests.kit.cluster import Cluster, run_program
 from tests.kit.fork_server import KVORUM

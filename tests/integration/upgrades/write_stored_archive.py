@@ -13,7 +13,7 @@ from pathlib import Path
 
 from kvorum._archive.lookup import time_text
 from kvorum._archive.segment_file import FORMAT
-from tests.integration.recovery.test_archive import Site, now_us
+from tests.integration.support.archive import Site, now_us
 from tests.integration.upgrades.write_released_data import ARCHIVES, MONTH_SECONDS, contents
 from tests.kit.cluster import running_cluster
 from tests.kit.guarded import PASSWORD

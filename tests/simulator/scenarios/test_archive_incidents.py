@@ -10,7 +10,7 @@ from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.store import DirectoryStore
 from kvorum._archive.upkeep import oldest_needed
 from tests.archive_model.site import Site as SimulatedSite
-from tests.integration.recovery.test_archive import Site
+from tests.integration.support.archive import Site
 
 
 @pytest.fixture

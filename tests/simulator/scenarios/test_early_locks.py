@@ -8,25 +8,16 @@ import asyncio
 
 import pytest
 
-from kvorum import AsyncClient, Conflict
+from kvorum import Conflict
 from kvorum._transactions.early_locks import early_locks, unvalidated_part
 from kvorum._transactions.methods import READ_FAILURES_MAX
 from kvorum._transactions.transactions import Transaction
 from kvorum_proto.command_pb2 import KeyRead, RangeRead, TransactionPart
 from tests.simulator.clients.process import Process
+from tests.simulator.scenarios.contention import KEYS, write_until
 from tests.simulator.scenarios.process_cluster import run_processes
 
-KEYS = [f"key {number}" for number in range(8)]
 WRITERS = 4
-
-
-async def write_until(over: asyncio.Event, kv: AsyncClient) -> int:
-    """Write all keys repeatedly until `over` is set, and return the number of rounds."""
-    count = 0
-    while not over.is_set():
-        count += 1
-        await kv.put_many(dict.fromkeys(KEYS, str(count)))
-    return count
 
 
 def test_read_only_transaction_under_constant_writes_commits() -> None:

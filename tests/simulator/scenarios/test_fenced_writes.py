@@ -27,19 +27,11 @@ from kvorum._kv.fence import Fence
 from kvorum._kv.fence_locks import fence_locks
 from kvorum._kv.fenced_write import fenced_write
 from kvorum_proto import command_pb2 as wire
+from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
 
 BOTH = pytest.mark.parametrize("is_near", [True, False], ids=["same partition", "another"])
 LEVELS = pytest.mark.parametrize("level", [1, 6, 7])
-
-
-async def key_for(kv, is_near):
-    """Return a key in the partition of the tag {l}, or in another partition."""
-    home = await kv.partition_of("{l}")
-    for key in map(str, range(100)):
-        if (await kv.partition_of(key) == home) == is_near:
-            return key
-    raise AssertionError("no such key")
 
 
 async def break_lock(kv, lock):

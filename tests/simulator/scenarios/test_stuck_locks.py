@@ -6,8 +6,8 @@ import pytest
 
 from kvorum import InvalidRequest, Item, LockLost
 from kvorum._recipes.inspection import contenders_of
+from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import run_client
-from tests.simulator.scenarios.test_fenced_writes import key_for
 
 
 def test_owner_defaults_to_process_except_in_campaign():

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvorum import Conflict, DeadlineExceeded, OutOfBounds
+from tests.simulator.scenarios.contention import KEYS, write_until
 from tests.simulator.scenarios.process_cluster import run_client
-from tests.simulator.scenarios.test_early_locks import KEYS, write_until
 
 
 @pytest.mark.parametrize("read", [lambda t: t.get("k"), lambda t: anext(t.scan(prefix="k"))])

@@ -9,8 +9,8 @@ import pytest
 
 from kvorum import JSON, InvalidRequest, LeaseLost, LeaseNotFound, OutOfBounds
 from kvorum._kv.new_jobs import AnyQueue
+from tests.simulator.scenarios.partition_keys import key_for
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_client, run_processes
-from tests.simulator.scenarios.test_fenced_writes import key_for
 
 KEYS = list("abcdefgh")
 PROTOCOLS = pytest.mark.parametrize("protocol", ["2pc", "3pc"])

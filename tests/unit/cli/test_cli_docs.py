@@ -5,7 +5,6 @@
 
 import os
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -13,6 +12,7 @@ import click
 from kvorum_cli.commands.txn_text import parse
 from kvorum_cli.exits import Exit
 from kvorum_cli.main import cli
+from tests.unit.cli.command_tree import commands
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/reference/cli.md"
 GENERATED = re.compile(r"(<!-- help: ([a-z -]+) -->\n).*?(<!-- end of help -->)", re.DOTALL)
@@ -22,14 +22,6 @@ WIDTH = 100
 
 def read_page() -> str:
     return PAGE.read_text(encoding="utf-8")
-
-
-def commands(group: click.Group = cli, path: str = "kvorum") -> Iterator[tuple[str, click.Command]]:
-    for name, command in group.commands.items():
-        if isinstance(command, click.Group):
-            yield from commands(command, f"{path} {name}")
-        else:
-            yield f"{path} {name}", command
 
 
 def help_text(path: str) -> str:

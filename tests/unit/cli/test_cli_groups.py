@@ -16,7 +16,7 @@ from kvorum_cli.views.groups import (
     moves,
     write_quorum_line,
 )
-from tests.unit.cli.test_cli_table import CATALOG, DATA, NODE
+from tests.unit.cli.sample_status import CATALOG, DATA, NODE
 
 MEMBERS = tuple(
     PeerStatus(number, f"n{number}", f"127.0.0.1:{7399 + number}", connected=True)

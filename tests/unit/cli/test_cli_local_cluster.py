@@ -32,7 +32,7 @@ from kvorum_cli.views.table import NodeView
 from kvorum_proto.lost_nodes import write_lost_nodes
 from tests.kit.cluster import free_ports
 from tests.kit.shell import KVORUM
-from tests.unit.cli.test_cli_table import NODE
+from tests.unit.cli.sample_status import NODE
 
 
 def write_manifest(directory: Path, nodes: int = 3) -> None:

@@ -23,7 +23,7 @@ from kvorum_cli.main import run
 from kvorum_cli.views.table import console, member_table, member_views, print_renderables
 from kvorum_proto import command_pb2 as wire
 from tests.kit.cluster import UNREACHABLE
-from tests.unit.cli.test_cli_table import DATA, NODE
+from tests.unit.cli.sample_status import DATA, NODE
 
 N1 = Member(1, "n1", "10.0.0.1:7400", 1)
 N2 = Member(2, "n2", "10.0.0.2:7400", 1, leaving=True)

@@ -12,7 +12,7 @@ from kvorum_cli.views.ring_picture import draw
 from kvorum_cli.views.ring_view import NodeShare, RingView
 from kvorum_cli.views.table import console, print_renderables
 from kvorum_proto.wire.tokens import TokenRange
-from tests.unit.cli.test_cli_table import CATALOG, DATA, NODE
+from tests.unit.cli.sample_status import CATALOG, DATA, NODE
 
 
 def view_of(partitions: int, nodes: int = 3, *, zone: str = "") -> RingView:

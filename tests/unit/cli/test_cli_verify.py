@@ -11,7 +11,7 @@ from kvorum_cli.commands.verify import print_comparisons
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
 from tests.kit.cluster import UNREACHABLE
-from tests.unit.cli.test_cli_table import ALL, NODE
+from tests.unit.cli.sample_status import ALL, NODE
 
 EQUAL = StateComparison(0, "n1", False, "entry 9: equal (4c1f7f0c93ad0d52)")
 DIFFERENT = StateComparison(1, "n2", True, "entry 7: the state of replica 3 differs from ...")

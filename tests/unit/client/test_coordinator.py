@@ -14,7 +14,6 @@ from kvorum import (
     Unavailable,
     UnknownOutcome,
 )
-from kvorum._errors import from_wire
 from kvorum._transactions.coordinator import (
     Coordinator,
     Phase,
@@ -23,13 +22,11 @@ from kvorum._transactions.coordinator import (
 )
 from kvorum_proto.command_pb2 import (
     ABORTED,
-    PENDING,
     KeyRead,
     Operation,
     Put,
     Query,
     Recover,
-    Result,
     Submission,
     TransactionId,
     TransactionOutcome,
@@ -37,15 +34,17 @@ from kvorum_proto.command_pb2 import (
     TransactionsQuery,
 )
 from kvorum_proto.wire.transaction_ids import text_of
-from kvorum_server.config import Config
 from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
+from tests.unit.client.coordinator_setup import (
+    CONFIG,
+    IDENTITY,
+    LOST,
+    OTHER,
+    PRIMARY,
+    outcome_or_error,
+)
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_transaction import puts, run_group_requests
-
-PRIMARY, OTHER = 1, 2
-IDENTITY = TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)
-LOST = UnknownOutcome("the stream broke")
-CONFIG = Config(transaction_ms_max=10_000)
+from tests.unit.server.kv.transaction_setup import puts, run_group_requests
 
 
 class Groups:
@@ -81,14 +80,6 @@ class Groups:
         query = Query(transactions=TransactionsQuery())
         answers = [harness.read(query).transactions for harness in self.groups.values()]
         return not any(one.locks for answer in answers for one in answer.transactions)
-
-
-def outcome_or_error(result: Result) -> "TransactionOutcome | KvorumError":
-    if result.HasField("error"):
-        return from_wire(result.error)
-    if result.HasField("recover"):
-        return result.recover.outcome
-    return result.decide.outcome if result.HasField("decide") else PENDING
 
 
 @pytest.fixture

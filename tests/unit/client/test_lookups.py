@@ -12,7 +12,7 @@ from kvorum._io.environment import Environment
 from kvorum._io.lookups import Lookups
 from kvorum_proto.net.endpoints import Answer, DnsName, Record
 from tests.kit.cluster import UNREACHABLE
-from tests.unit.client.test_pump import Node, serving
+from tests.unit.client.scripted_node import Node, serving
 
 
 class Dns:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvorum import Activity, ClusterStatus, NodeStatus, Problem, problems_of
 from kvorum._cluster.risks import BACKUP_DAYS_MAX, DAY_SECONDS, risks_of
-from tests.unit.client.test_problems import group, node
+from tests.unit.client.status_setup import group, node
 
 NOW = 1_000_000_000.0
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum._undo.reach import undo_since
-from tests.unit.cli.test_cli_table import DATA, NODE
+from tests.unit.cli.sample_status import DATA, NODE
 
 
 @pytest.mark.parametrize(

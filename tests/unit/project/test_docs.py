@@ -21,9 +21,9 @@ from kvorum_server.consensus.quorum import election_quorum, majority, write_quor
 from kvorum_server.options import CLIENT_VARIABLES, GROUPS, default_of
 from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from kvorum_server.types import Configuration
+from tests.kit.docs import ROOT, anchors
 from tools.docs import sdk_reference
 
-ROOT = Path(__file__).resolve().parents[3]
 DOCUMENTS = sorted(
     [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/**/README.md")]
 )
@@ -166,14 +166,6 @@ def test_links_resolve(document: Path) -> None:
         assert file.exists(), f"{document.name} links to {target}, which does not exist"
         if anchor and file.suffix == ".md":
             assert anchor in anchors(file), f"{document.name} links to {target}: no such heading"
-
-
-def anchors(document: Path) -> set[str]:
-    """Return the heading anchors of `document`: lowercase, hyphenated, without punctuation."""
-    headings = re.findall(r"^#+ (.+)$", document.read_text(encoding="utf-8"), re.MULTILINE)
-    return {
-        re.sub(r"[^\w\- ]", "", heading).strip().lower().replace(" ", "-") for heading in headings
-    }
 
 
 def test_paths_in_documents_exist() -> None:

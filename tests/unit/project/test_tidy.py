@@ -269,6 +269,12 @@ def calls(function: Function) -> set[str]:
     return {dotted(func).rpartition(".")[2] for func in callees}
 
 
+def no_test_module_is_imported(source: Source) -> Iterator[str]:
+    for name in sorted(source.imports()):
+        if name.startswith("tests.") and name.rpartition(".")[2].startswith("test_"):
+            yield source.at(1, f"imports {name}: move the shared code to a support module")
+
+
 def dependencies_are_confined(source: Source) -> Iterator[str]:
     for dependency in sorted(
         {name.partition(".")[0] for name in source.imports()} & set(ALLOWED_IMPORTERS)
@@ -320,6 +326,7 @@ FILE_RULES: tuple[Rule, ...] = (
     nothing_is_mocked,
     no_test_is_skipped,
     every_test_asserts,
+    no_test_module_is_imported,
     dependencies_are_confined,
 )
 TREE_RULES: tuple[TreeRule, ...] = (every_module_is_alive, every_module_is_tested)
@@ -363,6 +370,8 @@ VIOLATIONS: tuple[tuple[Rule, str, str], ...] = (
     (nothing_is_a_stub, "client/kvorum/x.py", "def f():\n    raise NotImplementedError('later')"),
     (nothing_is_mocked, "tests/x.py", "from unittest.mock import patch"),
     (no_test_is_skipped, "tests/x.py", "@pytest.mark.skip\ndef test_x(): assert x"),
+    (no_test_module_is_imported, "tests/x.py", "from tests.unit.test_y import helper"),
+    (no_test_module_is_imported, "tests/unit/x.py", "from . import test_y"),
     (every_test_asserts, "tests/unit/test_x.py", "def test_x():\n    f()\ndef f(): return 1"),
     (
         dependencies_are_confined,

@@ -8,7 +8,7 @@ from kvorum import AsyncClient, InvalidRequest
 from kvorum_proto.wire.grpc_stream import dial
 from kvorum_proto.wire.stream import StreamBroken
 from tests.kit.cluster import UNREACHABLE
-from tests.unit.proto.test_stream import ECHO, echo
+from tests.unit.proto.echo_service import ECHO, echo
 from tests.unit.server.transport.listener_setup import listening
 
 

@@ -23,20 +23,11 @@ from kvorum_proto.wire.stream import (
 from kvorum_server.transport import connection
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.frame_stream import QueuedStream
-from kvorum_server.transport.status import Status
 from kvorum_server.transport.stream_tasks import drive
+from tests.unit.proto.echo_service import ECHO, echo
 from tests.unit.server.transport.listener_setup import listening
 
-ECHO = "Test/Echo"
 PIECES = 5
-
-
-async def echo(context: ServicerContext) -> None:
-    """Echo every frame, but abort the stream on ``refuse``."""
-    while isinstance(frame := await context.read(), bytes):
-        if frame == b"refuse":
-            await context.abort(Status.PERMISSION_DENIED, "not for you")
-        await context.write(frame)
 
 
 def with_stream(scenario: Callable[[Stream], Awaitable[None]]) -> None:

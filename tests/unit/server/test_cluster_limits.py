@@ -11,8 +11,8 @@ from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.node.limits import LargestMessages, make_consistent
 from kvorum_server.node.status import cluster_usage
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.multigroup.test_replica_count import catalog_of, running
-from tests.unit.server.placement.test_catalog import BOOTSTRAP
+from tests.unit.server.multigroup.partitioned_cluster import catalog_of, running
+from tests.unit.server.placement.catalog_setup import BOOTSTRAP
 
 
 def raising(**limits):

@@ -42,17 +42,11 @@ from kvorum_server.auth.permission_checks import (
 from kvorum_server.auth.permissions import Permissions
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
 from kvorum_server.state_machine import CATALOG_COMMANDS
+from tests.unit.server.auth.permissions_setup import permissions
 
 UNBOUNDED_END = b"\x00"
 
 LEASE_KEYS = {1: [b"a"], 2: [b"a", b"secret"]}
-
-
-def permissions(read: str = "", write: str = "", *capabilities: str) -> Permissions:
-    """Return permissions for single-letter keys."""
-    grants = [Grant(key=key.encode(), read=True) for key in read]
-    grants += [Grant(key=key.encode(), write=True) for key in write]
-    return Permissions.of([Role(grants=grants, capabilities=capabilities)])
 
 
 ALL = Permissions.of(

@@ -27,8 +27,8 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP, Entry, EntryKind
-from tests.unit.server.clients.test_logins import FAR, Node
-from tests.unit.server.multigroup.test_access import ANN, BOB, GUARDED, Guarded
+from tests.unit.server.clients.login_setup import FAR, Node
+from tests.unit.server.multigroup.access_setup import ANN, BOB, GUARDED, Guarded
 
 ELSEWHERE = RemoteCaller("10.0.0.8:1", is_encrypted=True)
 DELAYED = Status.RESOURCE_EXHAUSTED

@@ -21,8 +21,8 @@ from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
 from tests.kit.access import ANONYMOUS_CALLER
+from tests.unit.server.multigroup.access_setup import ANN, BOB, CAT, GUARDED, Guarded
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded, put
-from tests.unit.server.multigroup.test_access import ANN, BOB, CAT, GUARDED, Guarded
 
 DAN = Identity(4, "dan")
 YEAR_MS = 31_536_000_000

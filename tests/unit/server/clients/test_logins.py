@@ -7,55 +7,16 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.net.certificate_names import Names
-from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.attempts import FAILURES_MAX, Attempts
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.permissions import Permissions
-from kvorum_server.clients.logins import LoginRejected, Logins
+from kvorum_server.clients.logins import LoginRejected
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP
-from tests.unit.server.multigroup.test_access import Guarded
-
-FAR = RemoteCaller("10.0.0.7:52114", is_encrypted=True)
-
-
-class Node:
-    """A node with the users of ``test_access``; bob has a password."""
-
-    def __init__(self, guarded: Guarded | None = None) -> None:
-        self.guarded = guarded or Guarded()
-        password = wire.SetPassword(name="bob", password=hash_password("correct horse"))
-        self.guarded.change(set_password=password)
-        self.guarded.machine.tick(10)  # the leader generates the token signing key
-        self.audit_records: list[tuple[str, str, str]] = []
-        access = self.guarded.machine.manager.access
-        self.logins, self.guard = (
-            Logins(access, self.write_audit),
-            CallGuard(access, self.write_audit),
-        )
-
-    def write_audit(
-        self,
-        *,
-        user: str,
-        address: str,
-        act: str,
-        about: object,
-        outcome: str,
-        reason: str = "",
-        via: str = "",
-    ) -> None:
-        assert address
-        self.audit_records.append((user, act, outcome))
-
-    async def refusal(self, name: str, password: str, caller: RemoteCaller = FAR) -> LoginRejected:
-        with pytest.raises(LoginRejected) as refused:
-            await self.logins.check(name, password, caller)
-        return refused.value
+from tests.unit.server.clients.login_setup import FAR, Node
 
 
 async def test_password_login_grants_user_permissions() -> None:

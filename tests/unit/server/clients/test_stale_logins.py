@@ -18,9 +18,9 @@ from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP
-from tests.unit.server.clients.test_logins import FAR
+from tests.unit.server.clients.login_setup import FAR
+from tests.unit.server.multigroup.access_setup import ANN, GUARDED, PREFIX_A_GRANT
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded, get, trio
-from tests.unit.server.multigroup.test_access import ANN, GUARDED, PREFIX_A_GRANT
 
 HASH = hash_password("new")
 

@@ -4,8 +4,8 @@ import asyncio
 
 from kvorum_server.gateway.local_commits import LocalCommits
 from kvorum_server.types import AppendRequest
+from tests.unit.server.multigroup.follower_read_setup import cluster_at, drop
 from tests.unit.server.multigroup.manager_setup import GROUP, put
-from tests.unit.server.multigroup.test_follower_reads import cluster_at, drop
 
 
 async def test_reported_write_is_applied_without_the_leader():

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvorum import Activity, ClusterStatus, Partition, TransactionInfo
 from kvorum_server.gateway.overview import overview_of
-from tests.unit.client.test_problems import node
+from tests.unit.client.status_setup import node
 
 HALF = 1 << 63
 

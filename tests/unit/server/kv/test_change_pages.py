@@ -4,9 +4,13 @@ import pytest
 
 from kvorum_proto.command_pb2 import FUTURE_REVISION, INVALID_REQUEST, LOCKED, ChangesQuery, Query
 from kvorum_server.kv.change_pages import CURSOR
-from tests.unit.server.kv.test_transaction import finish, other, prepare, puts
+from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.kv.transaction_setup import CONFIG, OTHER, finish, prepare, puts
 
-__all__ = ["other"]
+
+@pytest.fixture
+def other() -> Harness:
+    return Harness(CONFIG, group=OTHER)
 
 
 def test_position_waits_only_for_earlier_transactions(other):

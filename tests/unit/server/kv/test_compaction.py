@@ -9,6 +9,7 @@ from kvorum_server.kv.versions.compaction import EVENT_BYTES, SAMPLES, Cleaner, 
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table
+from tests.unit.server.kv.history_setup import clear_all
 from tests.unit.server.kv.kv_harness import Harness
 
 
@@ -19,16 +20,6 @@ def compact(harness: Harness, revision: int) -> None:
 
 def count(harness: Harness, table: Table) -> int:
     return sum(key[4] == table for key, _ in harness.rows())
-
-
-def clear_all(harness: Harness) -> int:
-    """Call `collect_garbage` until no garbage is left, and return the number of calls."""
-    slices = 1
-    while harness.machine.collect_garbage():
-        harness.overlay.flush()
-        slices += 1
-    harness.overlay.flush()
-    return slices
 
 
 def test_repeated_or_future_compaction_is_rejected() -> None:

@@ -7,8 +7,8 @@ import pytest
 from kvorum_proto.command_pb2 import ErrorCode, Query, Range, Result, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.versions.counts import RANGES_MAX, Counts
+from tests.unit.server.kv.counting_engine import CountingEngine
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_large_values import CountingEngine
 
 KEYS = [b"%02d" % number for number in range(40)]
 RANGES = [(b"0", b"\0"), (b"00", b"20"), (b"10", b"30"), (b"20", b"40"), (b"30", b"10")]

@@ -22,8 +22,8 @@ from kvorum_server.config import Config
 from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.timeline import trailer_of
 from kvorum_server.storage.rows import Table
+from tests.unit.server.kv.history_setup import changes
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_timeline import changes
 
 
 def at_level(level, config=None):

@@ -1,7 +1,5 @@
 """Tests of values that are stored apart from their keys, and of the byte limit of scan steps."""
 
-from collections.abc import Iterator
-
 import pytest
 
 from kvorum_proto.command_pb2 import (
@@ -22,38 +20,11 @@ from kvorum_server.kv.versions.group_view import GroupView, restored_items
 from kvorum_server.kv.versions.large_values import value_row_key
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, Table, escape, table_prefix
-from kvorum_server.storage.time_slice import stopped_clock
+from tests.unit.server.kv.counting_engine import CountingEngine
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 LARGE, OTHER = b"l" * 8192, b"o" * 8192
 KEYS = [b"k%02d" % number for number in range(20)]
-
-
-class CountingEngine(MemoryEngine):
-    """An engine that counts the bytes that its snapshots read."""
-
-    read_bytes = 0
-
-    def snapshot(self):
-        return CountingSnapshot(self, super().snapshot())
-
-
-class CountingSnapshot:
-    clock = staticmethod(stopped_clock)
-
-    def __init__(self, engine: CountingEngine, snapshot) -> None:
-        self.engine, self.snapshot = engine, snapshot
-        self.close = snapshot.close
-
-    def get(self, key: bytes) -> bytes | None:
-        row = self.snapshot.get(key)
-        self.engine.read_bytes += len(row or b"")
-        return row
-
-    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator:
-        for key, row in self.snapshot.scan(start, end, reverse=reverse):
-            self.engine.read_bytes += len(row)
-            yield key, row
 
 
 def filled(level: int, config: Config | None = None, engine: MemoryEngine | None = None) -> Harness:

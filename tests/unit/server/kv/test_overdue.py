@@ -15,7 +15,7 @@ from kvorum_server.kv.commands.overdue import named_keys
 from kvorum_server.kv.commands.ttl_pacing import LAG_MS_MAX, TtlPacing
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_processes
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_transaction import OTHER, finish, prepare
+from tests.unit.server.kv.transaction_setup import OTHER, finish, prepare
 
 DEADLINE = 1010
 GET = Query(get=Get(key=b"a"))

@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import (
     TransactionsQuery,
 )
 from kvorum_proto.wire.transaction_ids import text_of
-from tests.unit.client.test_coordinator import (
+from tests.unit.client.coordinator_setup import (
     CONFIG,
     IDENTITY,
     LOST,
@@ -25,7 +25,7 @@ from tests.unit.client.test_coordinator import (
     outcome_or_error,
 )
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_transaction import puts
+from tests.unit.server.kv.transaction_setup import puts
 
 
 class Groups:

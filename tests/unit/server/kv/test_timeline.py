@@ -25,39 +25,9 @@ from kvorum_server.config import Config
 from kvorum_server.kv.timeline_queries import CURSOR
 from kvorum_server.kv.versions.timeline import trailer_of
 from kvorum_server.storage.rows import Table
-from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.kv.history_setup import at, changes, dated, put
 
-SECOND = 1_000_000
 DAY = 86_400
-START = 1_800_000_000
-
-
-def at(seconds):
-    return round((START + seconds) * SECOND)
-
-
-def dated(*times, config=None):
-    """Return a harness that has written revision 2 at the first time, 3 at the second, ..."""
-    harness = Harness(config)
-    harness.level = 6
-    for seconds in times:
-        harness.wall_us = 0 if seconds is None else at(seconds)
-        harness.put(b"key", b"value")
-    return harness
-
-
-def put(key, user=0, value=b"v", lease=0):
-    return Submission(principal=user, put=Put(key=key, value=value, lease=lease))
-
-
-def changes(harness, key=b"\x01", range_end=b"\x00", **options):
-    query, found = HistoryQuery(key=key, range_end=range_end, **options), []
-    while True:
-        page = harness.read(Query(history=query)).history
-        found += page.changes
-        if not page.cursor:
-            return found
-        query.cursor = page.cursor
 
 
 def resolve(harness, seconds, now):

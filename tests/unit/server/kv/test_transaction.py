@@ -31,9 +31,18 @@ from kvorum_server.config import Config
 from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
 from kvorum_server.kv.transactions.lock_queue import WAIT_MS_MIN
 from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.kv.transaction_setup import (
+    DEADLINE,
+    OTHER,
+    PRIMARY,
+    decide,
+    finish,
+    identity,
+    prepare,
+    puts,
+    run_group_requests,
+)
 
-PRIMARY, OTHER = 1, 2
-DEADLINE = 5000
 CONFIG = Config(
     transaction_ms_max=10_000,
     transaction_outcome_retention_ms=1000,
@@ -43,39 +52,8 @@ CONFIG = Config(
 )
 
 
-def identity(name: str = "t", not_after: int = DEADLINE) -> TransactionId:
-    number = name.encode().ljust(16, b".")
-    return TransactionId(number=number, primary=PRIMARY, not_after=not_after)
-
-
-def puts(**values: str) -> TransactionPart:
-    written = [Put(key=key.encode(), value=value.encode()) for key, value in values.items()]
-    return TransactionPart(writes=[Operation(put=put) for put in written])
-
-
-def prepare(part: TransactionPart, name: str = "t") -> Submission:
-    return Submission(prepare=wire.Prepare(transaction=identity(name), part=part))
-
-
-def decide(
-    part: TransactionPart | None = None,
-    name: str = "t",
-    *,
-    commit: bool = True,
-    participants: tuple[int, ...] = (OTHER,),
-) -> Submission:
-    decision = wire.Decide(transaction=identity(name), commit=commit, participants=participants)
-    if part is not None:
-        decision.part.CopyFrom(part)
-    return Submission(decide=decision)
-
-
 def recover(name: str = "t") -> Submission:
     return Submission(recover=wire.Recover(transaction=identity(name)))
-
-
-def finish(name: str = "t", *, committed: bool = True) -> Submission:
-    return Submission(finish=wire.Finish(transaction=identity(name), committed=committed))
 
 
 @pytest.fixture
@@ -86,19 +64,6 @@ def primary() -> Harness:
 @pytest.fixture
 def other() -> Harness:
     return Harness(CONFIG, group=OTHER)
-
-
-def run_group_requests(sender: Harness, receiver: Harness, log_time: int) -> int:
-    """Deliver the requests that group `sender` must send to group `receiver` to complete unfinished
-    transactions. Pass the results back to `sender`, and return the number of requests.
-    """
-    deferred_requests = list(sender.machine.deferred_requests(log_time, ()))
-    for deferred in deferred_requests:
-        assert deferred.group == receiver.group
-        conclusion = deferred.conclude(receiver.do(deferred.command))
-        if conclusion is not None:
-            sender.do(conclusion)
-    return len(deferred_requests)
 
 
 def test_committed_writes_are_visible_in_every_group(primary: Harness, other: Harness) -> None:

@@ -13,7 +13,7 @@ from kvorum_server.kv.sessions.lease_state import LeaseState
 from kvorum_server.kv.sessions.ttl_index import TtlIndex
 from kvorum_server.storage.rows import escape
 from tests.simulator.scenarios.process_cluster import QUIET_CONFIG, run_processes
-from tests.unit.server.kv.test_lease import Table
+from tests.unit.server.kv.lease_setup import Table
 
 
 def test_expiring_keys_stop_counting_when_the_level_is_raised():

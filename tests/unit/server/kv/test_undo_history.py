@@ -10,8 +10,8 @@ from kvorum_server.kv.rows import REVISION
 from kvorum_server.kv.versions.past_range import ABSENT_SLICES_MAX
 from kvorum_server.kv.versions.recent_deletes import ITEM_BYTES, RecentDeletes
 from kvorum_server.kv.versions.undo_history import STEPS
+from tests.unit.server.kv.history_setup import clear_all
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_compaction import clear_all
 
 HOUR_MS = 3_600_000
 BUDGET = 200_000

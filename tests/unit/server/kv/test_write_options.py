@@ -7,7 +7,7 @@ from kvorum_proto.command_pb2 import LIMIT_EXCEEDED, LOCKED, Put, Submission
 from kvorum_server.config import Config
 from kvorum_server.replica.batching import _check_level
 from tests.unit.server.kv.kv_harness import Harness
-from tests.unit.server.kv.test_transaction import OTHER, decide, finish, prepare
+from tests.unit.server.kv.transaction_setup import OTHER, decide, finish, prepare
 
 GRANT = Submission(lease_grant=wire.LeaseGrant(lease=7, ttl_ms=9000))
 APPEND = Put(key=b"q/", sequential=True)

@@ -4,37 +4,18 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import TXN_QUERY_LEVEL
-from kvorum_server.events import CommitReported, Proposed
+from kvorum_server.events import CommitReported
 from kvorum_server.types import (
-    CATALOG_GROUP,
     AppendRequest,
     HeartbeatRequest,
     ReadIndexRequest,
     ReadIndexResponse,
 )
-from tests.unit.server.multigroup.manager_setup import CLIENT, CONFIG, GROUP, encoded, put, trio
+from tests.unit.server.multigroup.follower_read_setup import cluster_at, drop
+from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, put
 
 GET = wire.Query(get=wire.Get(key=b"k"), any_replica=True)
 READ = wire.Operation(range=wire.Range(key=b"k"))
-
-
-def cluster_at(level, count=3):
-    cluster = trio(count=count)
-    cluster.tick(10)
-    leader = cluster.machines[0]
-    command = encoded(wire.Submission(raise_level=wire.RaiseLevel(level=level)))
-    leader.turn(Proposed(CLIENT, CATALOG_GROUP, leader.request(), command))
-    cluster.tick(CONFIG.heartbeat_ticks)
-    assert cluster.machines[1].manager.directory.level == level
-    leader.propose(put(b"k"))
-    cluster.settle()
-    return cluster
-
-
-def drop(cluster, kind):
-    cluster.message_filter = lambda sent: [
-        one for one in sent if not isinstance(one[2].message, kind)
-    ]
 
 
 def answer(cluster, machine, query):

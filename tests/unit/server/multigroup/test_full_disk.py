@@ -13,6 +13,7 @@ from kvorum_server.multigroup.checkpoints import FULL_DISK_MS
 from kvorum_server.node.status import alarms
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import AppendRequest, SnapshotChunk
+from tests.unit.server.multigroup.full_disk_setup import RESERVED, writes
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
@@ -27,19 +28,6 @@ from tests.unit.server.multigroup.manager_setup import (
     put,
     trio,
 )
-
-RESERVED = dataclasses.replace(CONFIG, disk_reserve_bytes=1000)
-
-
-def writes(cluster: Trio, leader: Machine, key: bytes) -> bool:
-    """Return whether a put succeeds; a failure must be DISK_FULL."""
-    (request,) = leader.propose(put(key))
-    cluster.tick(2)
-    if leader.answers[request].HasField("put"):
-        return True
-    assert leader.error(request).code == DISK_FULL
-    assert "delete keys or compact, or add disk space" in leader.error(request).message
-    return False
 
 
 def entries_to(cluster: Trio, target: Machine) -> list[AppendRequest]:

@@ -14,7 +14,7 @@ from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.offline.restore import restore
 from tests.unit.server.multigroup.manager_setup import CONFIG, Machine
-from tests.unit.server.offline.test_restore import (
+from tests.unit.server.offline.restore_setup import (
     bootstrap_record,
     file_of,
     ignore_progress,

@@ -5,6 +5,7 @@ import dataclasses
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config
 from kvorum_server.events import Proposed, Ticked
+from tests.unit.server.multigroup.lease_commands import TTL_MS, grant, keep_alive
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
@@ -16,20 +17,11 @@ from tests.unit.server.multigroup.manager_setup import (
     trio,
 )
 
-TTL_MS = 1000
 TICKS = TTL_MS // CONFIG.tick_ms
-
-
-def grant(lease: int, ttl_ms: int = TTL_MS) -> wire.Submission:
-    return wire.Submission(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=ttl_ms))
 
 
 def leased(key: bytes, lease: int) -> wire.Submission:
     return wire.Submission(put=wire.Put(key=key, lease=lease))
-
-
-def keep_alive(*leases: int) -> wire.Submission:
-    return wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
 
 
 def remaining(machine: Machine, lease: int) -> int:

@@ -4,7 +4,7 @@ import dataclasses
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.consensus.ready import Role
-from kvorum_server.events import Bootstrapped, JoinRequested, Proposed, Received
+from kvorum_server.events import Bootstrapped, JoinRequested, Received
 from kvorum_server.multigroup.membership import (
     IDLE_REPORT_TICKS,
     ORPHAN_TIMEOUTS,
@@ -12,7 +12,6 @@ from kvorum_server.multigroup.membership import (
     describe,
 )
 from kvorum_server.types import (
-    CATALOG_GROUP,
     Configuration,
     Envelope,
     HeartbeatRequest,
@@ -21,38 +20,17 @@ from kvorum_server.types import (
     SnapshotWanted,
 )
 from tests.unit.server.multigroup.manager_setup import (
-    CLIENT,
     CONFIG,
     GROUP,
     Machine,
     Trio,
     bootstrap_record,
-    encoded,
     put,
     trio,
 )
+from tests.unit.server.multigroup.membership_setup import add, catalog_leader, join_machine, submit
 
 TIMEOUT_TICKS = 12 * REPORT_TICKS
-
-
-def catalog_leader(cluster: Trio) -> Machine:
-    return next(
-        m for m in cluster.machines if CATALOG_GROUP in m.manager.replicas and m.is_leader(0)
-    )
-
-
-def submit(cluster: Trio, submission: wire.Submission) -> wire.Result:
-    """Submit a catalog command and return its result."""
-    machine = catalog_leader(cluster)
-    (request,) = machine.request()
-    machine.turn(Proposed(CLIENT, CATALOG_GROUP, (request,), encoded(submission)))
-    cluster.settle()
-    return machine.answers[request]
-
-
-def add(name: str, *, learner: bool = False) -> wire.Submission:
-    command = wire.AddMember(name=name, address=f"{name}:7400", learner=learner)
-    return wire.Submission(add_member=command)
 
 
 def remove(name: str) -> wire.Submission:
@@ -62,16 +40,6 @@ def remove(name: str) -> wire.Submission:
 def replace(name: str, new_name: str) -> wire.Submission:
     command = wire.ReplaceMember(name=name, new_name=new_name, address=f"{new_name}:7400")
     return wire.Submission(replace_member=command)
-
-
-def join_machine(cluster: Trio, identity: NodeId, name: str) -> Machine:
-    """Add a new node to `cluster`, complete its join, and return the node."""
-    machine = cluster.add(identity)
-    catalog_leader(cluster).turn(JoinRequested(identity, name, f"{name}:7400", 1))
-    cluster.settle()
-    machine.turn(Bootstrapped(bootstrap_record([11, 22, 33])))
-    cluster.settle()
-    return machine
 
 
 def configuration(machine: Machine, group: int = GROUP) -> Configuration:

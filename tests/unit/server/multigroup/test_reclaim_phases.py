@@ -8,6 +8,7 @@ from kvorum_proto.command_pb2 import Compact, Submission
 from kvorum_server.events import ReclaimRequested, Ticked
 from kvorum_server.multigroup.reclaim import CATCH_UP_MS, NO_SPACE, STRANDED_MS
 from kvorum_server.storage.rows import Table, table_end, table_prefix
+from tests.unit.server.multigroup.full_disk_setup import RESERVED, writes
 from tests.unit.server.multigroup.manager_setup import (
     CONFIG,
     GROUP,
@@ -17,8 +18,7 @@ from tests.unit.server.multigroup.manager_setup import (
     put,
     trio,
 )
-from tests.unit.server.multigroup.test_full_disk import RESERVED, writes
-from tests.unit.server.multigroup.test_membership import add, join_machine, submit
+from tests.unit.server.multigroup.membership_setup import add, join_machine, submit
 
 
 def reclaim(cluster: Trio) -> None:

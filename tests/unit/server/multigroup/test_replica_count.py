@@ -5,46 +5,25 @@ import pytest
 from kvorum._cluster.status import _group
 from kvorum._core.results import MEMBERSHIP
 from kvorum_proto import command_pb2 as wire
-from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
 from kvorum_server.node.status import group_status
 from kvorum_server.placement.roster import Roster
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.types import CATALOG_GROUP
-from tests.unit.server.multigroup.test_balancing import PartitionedCluster
-from tests.unit.server.placement.test_catalog import Catalog
-
-RAISE_LEVEL = wire.Submission(raise_level=wire.RaiseLevel(level=6))
+from tests.unit.server.multigroup.partitioned_cluster import (
+    RAISE_LEVEL,
+    PartitionedCluster,
+    catalog_of,
+    running,
+)
 
 
 def set_replicas(replicas: int) -> wire.Submission:
     return wire.Submission(set_replicas=wire.SetReplicas(replicas=replicas))
 
 
-def running(partitions: int) -> PartitionedCluster:
-    cluster = PartitionedCluster(partitions)
-    cluster.until(lambda: cluster.leader(CATALOG_GROUP) is not None)
-    cluster.tick(200)
-    cluster.submit(RAISE_LEVEL)
-    return cluster
-
-
 def is_settled(cluster: PartitionedCluster) -> bool:
     if cluster.leader(CATALOG_GROUP) is None:
         return False
     return MEMBERSHIP.decode(wire.Result(members=cluster.catalog())).settled
-
-
-def catalog_of(zones: str, *, replicas: int, partitions: int = 1, level: int = 6) -> Catalog:
-    """Return the catalog of a new cluster with one node for each letter of `zones`."""
-    members = [
-        InitialMember(identity=n, name=f"n{n}", zone=zone) for n, zone in enumerate(zones, 1)
-    ]
-    catalog = Catalog()
-    catalog.engine = MemoryEngine()
-    catalog.restart(
-        Bootstrap(members=members, partitions=partitions, replicas=replicas, level=level)
-    )
-    return catalog
 
 
 def voters(roster: Roster, group: int) -> list[int]:

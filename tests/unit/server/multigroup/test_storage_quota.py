@@ -10,6 +10,7 @@ from kvorum_server.multigroup.space import FLUSH_MS, DiskSpace
 from kvorum_server.node.status import alarms
 from kvorum_server.storage.engine import DataSize
 from kvorum_server.storage.memory import MemoryEngine
+from tests.unit.server.multigroup.lease_commands import TTL_MS, grant, keep_alive
 from tests.unit.server.multigroup.manager_setup import (
     CONFIG,
     Machine,
@@ -19,7 +20,6 @@ from tests.unit.server.multigroup.manager_setup import (
     put,
     trio,
 )
-from tests.unit.server.multigroup.test_lease_expiry import TTL_MS, grant, keep_alive
 
 QUOTA_BYTES = 10_000
 LIMITED = dataclasses.replace(CONFIG, storage_quota_bytes=QUOTA_BYTES)

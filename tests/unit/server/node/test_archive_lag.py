@@ -14,9 +14,9 @@ from kvorum_server.events import Proposed
 from kvorum_server.node.status import add_archives
 from kvorum_server.placement.archive_reports import ARCHIVES_MAX, REPORT_BYTES_MAX
 from kvorum_server.types import CATALOG_GROUP
-from tests.unit.server.auth.test_auth import permissions
+from tests.unit.server.auth.permissions_setup import permissions
 from tests.unit.server.multigroup.manager_setup import CLIENT, CONFIG, Machine, encoded
-from tests.unit.server.node.test_last_backups import NOW, YEAR, catalog_of, node_at
+from tests.unit.server.node.backup_times_setup import NOW, YEAR, catalog_of, node_at
 
 
 def report(at: float, interval: float = 10, **fields: object) -> Submission:

@@ -5,46 +5,24 @@ is also replicated to all nodes.
 """
 
 import math
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from kvorum_proto.command_pb2 import INVALID_REQUEST, RecordBackup, Submission
 from kvorum_proto.levels import BACKUP_TIMES_LEVEL
-from kvorum_server.events import Bootstrapped, Proposed
+from kvorum_server.events import Proposed
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.node.last_backups import BACKUPS_FILE, CORRECTION_SECONDS, LastBackups
-from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
     GROUP,
     Machine,
-    bootstrap_record,
     encoded,
 )
-
-NOW = 1_000_000_000.0
-YEAR = 365 * 86_400
-
-
-def node_at(level: int = BACKUP_TIMES_LEVEL) -> Machine:
-    """Return a cluster of one node that has the feature level `level`."""
-    machine = Machine(11, replace(CONFIG, initial_level=level))
-    bootstrap = bootstrap_record([machine.identity])
-    bootstrap.level = level
-    machine.turn(Bootstrapped(bootstrap))
-    machine.tick(CONFIG.election_ticks_max + 3 * REPORT_TICKS)
-    assert catalog_of(machine).level == level
-    return machine
-
-
-def catalog_of(machine: Machine) -> CatalogMachine:
-    catalog = machine.manager.directory.catalog
-    assert catalog is not None
-    return catalog
+from tests.unit.server.node.backup_times_setup import NOW, YEAR, catalog_of, node_at
 
 
 def send(machine: Machine, *records: RecordBackup) -> None:

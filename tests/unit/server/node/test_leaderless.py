@@ -3,7 +3,7 @@
 from kvorum_server.node.leaderless import GRACE_TIMEOUTS, REPEAT_SECONDS, LeaderlessGroups
 from kvorum_server.types import CATALOG_GROUP, GroupId
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, trio
-from tests.unit.server.peers.test_peer_streams import Node
+from tests.unit.server.peers.peer_streams_setup import Node
 
 GRACE_SECONDS = GRACE_TIMEOUTS * CONFIG.election_ticks_max * CONFIG.tick_ms / 1000
 

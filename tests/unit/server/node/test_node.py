@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 import json
 import os
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,45 +19,15 @@ from kvorum_server.node.status import node_status, resident_bytes
 from kvorum_server.node.worker import Readers, Worker
 from kvorum_server.storage.errors import DirectoryInUse, DiskFailure
 from kvorum_server.storage.filedisk import LocalFile
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.unit.server.multigroup.manager_setup import GROUP, encoded, put
+from tests.unit.server.node.node_setup import config_of, running
 
 
 @pytest.fixture(autouse=True)
 def _logging_as_before() -> Iterator[None]:
     yield
     structlog.reset_defaults()
-
-
-def config_of(directory: Path, **options: str) -> Config:
-    (port,) = free_ports(1)
-    address = f"127.0.0.1:{port}"
-    options = {"initial_cluster": f"n1={address}", "log_format": "json"} | options
-    return Config(data=directory, listen=address, segment_bytes=64 * 1024, **options)  # type: ignore[arg-type]
-
-
-async def leads(node: Node) -> None:
-    async def is_leader() -> bool:
-        if "core" not in vars(node):
-            return False
-        leaders = [partition.leader for partition in node.core.hello().table.partitions]
-        return leaders == [node.config.listen] and node.core.manager.replicas[0].is_leader
-
-    await eventually(is_leader, "the node leads its cluster")
-
-
-async def running(config: Config, scenario: Callable[[Node], Awaitable[None]]) -> int:
-    """Run a node, call `scenario` once it is the leader, and return the exit code."""
-    node = Node(config)
-    task = asyncio.create_task(node.run())
-    try:
-        await leads(node)
-        await scenario(node)
-    finally:
-        if not node._stopped.done():
-            node.begin_stop()
-        code = await task
-    return code
 
 
 async def test_single_node_bootstraps_and_reports_status(tmp_path: Path) -> None:

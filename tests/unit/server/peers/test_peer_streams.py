@@ -1,67 +1,23 @@
 """Decisions about peer streams, tested without connections."""
 
 import dataclasses
-from collections.abc import Mapping, Sequence
 
 import pytest
 
-from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame, PeerHello
-from kvorum_server.config import Config
-from kvorum_server.events import Bootstrapped, Event, PeerConnected, PeerDisconnected
+from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerFrame
+from kvorum_server.events import Bootstrapped, PeerConnected, PeerDisconnected
 from kvorum_server.peers.codec import MalformedFrame
 from kvorum_server.peers.handshake import LocalNode
 from kvorum_server.peers.peer_streams import (
     FALLBACK_DIAL_SECONDS,
     RETRY_SECONDS_MAX,
     Dialling,
-    PeerStreams,
 )
 from kvorum_server.types import Contact
-from tests.unit.server.clients.test_peers import HASH, Log
-
-CLUSTER = Bootstrap(
-    cluster_id=b"c",
-    members=[
-        InitialMember(identity=5, name="n1", address="n1:7400"),
-        InitialMember(identity=2, name="n2", address="n2:7400"),
-    ],
-    initial_cluster_hash=HASH,
-    partitions=1,
-    replicas=2,
-    protocol="raft",
-)
+from tests.unit.server.clients.peer_setup import HASH
+from tests.unit.server.peers.peer_streams_setup import CLUSTER, Node
 
 FOREIGN = Bootstrap(cluster_id=b"another", members=CLUSTER.members)
-
-
-class Node:
-    """A node, by default n1 with identity 5."""
-
-    def __init__(
-        self, bootstrap: Bootstrap | None = CLUSTER, name: str = "n1", identity: int = 5
-    ) -> None:
-        self.myself = LocalNode(name, identity, 1, 1, HASH, bootstrap, address=f"{name}:7400")
-        self.events: list[Event] = []
-        self.dialled: list[str] = []
-        self.expelled: list[str] = []
-        self.others = [Contact("n2:7400", "n2", 2)]
-        self.streams = PeerStreams(
-            config=Config(),
-            member=self,
-            post=self.events.append,
-            dial=self.dialled.append,
-            expelled=self.expelled.append,
-            log=Log(),
-        )
-
-    def introduction(self) -> LocalNode:
-        return self.myself
-
-    def contacts(self, connected: int) -> Sequence[Contact]:
-        return self.others
-
-    def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        return None
 
 
 def hello(name: str, identity: int, **changes: object) -> bytes:

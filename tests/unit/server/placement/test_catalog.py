@@ -3,11 +3,9 @@
 import pytest
 
 from kvorum_proto.command_pb2 import (
-    CommandBatch,
     ErrorCode,
     Get,
     MemberInfo,
-    MembersQuery,
     Put,
     Query,
     RaiseLevel,
@@ -19,47 +17,12 @@ from kvorum_proto.command_pb2 import (
     Submission,
 )
 from kvorum_proto.levels import INITIAL_LEVEL
-from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
+from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
-from kvorum_server.types import Entry, EntryKind
-
-BOOTSTRAP = Bootstrap(
-    members=[
-        InitialMember(identity=identity, name=f"n{n}", address=f"127.0.0.1:{7400 + n}")
-        for n, identity in enumerate((30, 10, 20), 1)
-    ]
-)
-
-
-class Catalog:
-    """A CatalogMachine with helpers to apply commands and restart."""
-
-    def __init__(self) -> None:
-        self.engine = MemoryEngine()
-        self.restart(BOOTSTRAP)
-
-    def restart(self, bootstrap: Bootstrap) -> None:
-        self.overlay = Overlay(self.engine)
-        self.machine = CatalogMachine(
-            space=1, overlay=self.overlay, config=Config(), bootstrap=bootstrap
-        )
-
-    def do(self, submission: Submission) -> Result:
-        index = self.machine.status().applied_index + 1
-        payload = CommandBatch(submissions=[submission]).SerializeToString()
-        (result,) = self.machine.apply(Entry(index, 1, EntryKind.COMMANDS, 0, 1, payload))
-        self.overlay.flush()
-        self.machine.check_invariants()
-        return Result.FromString(result)
-
-    def names(self) -> list[str]:
-        answer = self.machine.read(Query(members=MembersQuery()))
-        assert isinstance(answer, Result)
-        assert answer.members.level == self.machine.level
-        return [member.name for member in answer.members.members]
+from tests.unit.server.placement.catalog_setup import BOOTSTRAP, Catalog
 
 
 def member(identity: int = 10, name: str = "n2", level: int = 1) -> SetMember:

@@ -1,8 +1,6 @@
 """Free space for compactions: deletions free space even on a nearly full disk."""
 
-import asyncio
 import os
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,7 +11,7 @@ from kvorum_server.storage.disk_space import TableFile, largest_compaction
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.space_guard import FLUSH_SLACK_BYTES, PLENTY_BYTES
-from tests.kit.cluster import eventually
+from tests.unit.server.storage.background_work import wait_until
 
 CONFIG = Config(memtable_bytes=64 * KIB, disk_reserve_bytes=MIB)
 ROWS = {space_prefix(1) + number.to_bytes(4, "big"): os.urandom(KIB) for number in range(1000)}
@@ -50,15 +48,6 @@ def filled(tmp_path: Path) -> RocksEngine:
 
 def files(engine: RocksEngine) -> int:
     return len(engine._database.live_files())
-
-
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    """Wait until the engine's background threads make `condition` true."""
-
-    async def holds() -> bool:
-        return condition()
-
-    asyncio.run(eventually(holds, what))
 
 
 def wait_for_compaction(engine: RocksEngine) -> None:

@@ -19,7 +19,7 @@ from kvorum_server.storage.space_guard import COMPACTION_BYTES, PLENTY_BYTES
 from tests.chaos.disks import Disk
 from tests.chaos.permission import need_mounts
 from tests.chaos.topology import NAME_PREFIX
-from tests.unit.server.storage.test_disk_space import wait_until
+from tests.unit.server.storage.background_work import wait_until
 
 VALUE = random.Random(1).randbytes(8 * KIB)
 KEYS = [space_prefix(1) + number.to_bytes(4, "big") for number in range(256)]

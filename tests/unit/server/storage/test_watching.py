@@ -21,8 +21,8 @@ from kvorum_server.storage.record import EntriesAppended
 from kvorum_server.types import EntryKind
 from tests.kit.kv_model import Model
 from tests.kit.kv_model_state import contains
-from tests.unit.server.kv.test_kv_model import CONFIG as SMALL
-from tests.unit.server.kv.test_kv_model import ENDS, KEYS, commands
+from tests.unit.server.kv.command_strategies import CONFIG as SMALL
+from tests.unit.server.kv.command_strategies import ENDS, KEYS, commands
 from tests.unit.server.kv.watch_harness import WatchedMachine
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Trio
 

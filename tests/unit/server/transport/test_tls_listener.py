@@ -25,7 +25,7 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from tests.kit.certificates import Authority
 from tests.kit.cluster import free_ports
-from tests.unit.server.clients.test_peers import Node
+from tests.unit.server.clients.peer_setup import Node
 from tests.unit.server.transport.listener_setup import listening
 
 pytestmark = pytest.mark.uvloop
