@@ -26,9 +26,9 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
+from tests.kit.memory_engine import MemoryEngine
 
 KEYS = 100_000
 COMMANDS = 256

@@ -12,8 +12,8 @@ import pytest
 
 from kvorum_server.config import KIB, Config
 from kvorum_server.storage.engine import Engine, EngineSnapshot, space_prefix
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rocksdb import RocksEngine
+from tests.kit.memory_engine import MemoryEngine
 from tests.simulator.world.engine import SimulatedEngine
 
 ENGINES: dict[str, Callable[[Path], Engine]] = {

@@ -33,11 +33,11 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.state_machine import StateMachine, parse_batch
 from kvorum_server.storage.engine import Engine, space_prefix
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import Entry, EntryKind
+from tests.kit.memory_engine import MemoryEngine
 
 SPACE = 3
 

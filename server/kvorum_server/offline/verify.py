@@ -11,12 +11,13 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from google.protobuf import text_format
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.config import ConfigError
+from kvorum_server.config import Config, ConfigError
 from kvorum_server.offline import ToolOptions, path_of
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
 from kvorum_server.offline.report import DirectoryReport, Findings, GroupReport
@@ -31,9 +32,9 @@ from kvorum_server.storage.data_directory import (
 from kvorum_server.storage.engine import Engine, space_prefix
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.filedisk import ReadOnlyDisk
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.record import entry_checksum
 from kvorum_server.storage.recovery import RecoveredReplica
+from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.state_files import mirrored
 from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 
@@ -144,10 +145,14 @@ def state_of(data: Path) -> Iterator[Engine]:
     """Open the RocksDB database of a stopped node in read-only mode, and yield it. Raise
     EngineDamage if it cannot be opened.
 
-    If the data directory `data` contains no database, yield an empty in-memory database instead.
+    If the data directory `data` contains no database, yield an empty temporary database instead.
     """
     if not _has_state(data / STATE_DIRECTORY):
-        yield MemoryEngine()
+        with (
+            TemporaryDirectory(prefix="kvorum-") as scratch,
+            closing(RocksEngine(Path(scratch), Config())) as empty,
+        ):
+            yield empty
         return
     with mirrored(data / STATE_DIRECTORY) as engine:
         yield engine

@@ -100,7 +100,7 @@ class StateHasher:
     It reads an engine snapshot in steps while the state keeps changing. The total cost is that of a
     scan of all rows.
 
-    >>> from kvorum_server.storage.memory import MemoryEngine
+    >>> from tests.kit.memory_engine import MemoryEngine
     >>> engine = MemoryEngine()
     >>> engine.write({table_prefix(7, Table.CURRENT) + b"key": b"value"})
     >>> hasher = StateHasher(index=1, view=engine.snapshot(), space=7)

@@ -15,7 +15,7 @@ class Overlay:
     """An in-memory write buffer in front of the storage engine. Reads see the buffered changes, and
     ``flush`` writes them to the engine. All state machines of a node share one overlay.
 
-    >>> from kvorum_server.storage.memory import MemoryEngine
+    >>> from tests.kit.memory_engine import MemoryEngine
     >>> engine = MemoryEngine()
     >>> engine.write({b"a": b"1", b"b": b"2"})
     >>> overlay = Overlay(engine)

@@ -39,11 +39,11 @@ from kvorum_server.kv.versions.large_values import with_value
 from kvorum_server.kv.versions.mvcc import fill_item
 from kvorum_server.state_machine import MachineStatus
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, escape, table_end, table_prefix
 from kvorum_server.types import Entry, EntryKind, GroupId
 from tests.kit.kv_model_state import single_keys
+from tests.kit.memory_engine import MemoryEngine
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.lease_clock import LeaseClock
 from tests.simulator.checks.leases import CHOSEN_MAX, PRIVATE, Expire

@@ -27,7 +27,7 @@ from weakref import WeakSet
 
 from kvorum_server.storage.engine import DataSize, EngineStats, space_prefix
 from kvorum_server.storage.errors import EngineDamage
-from kvorum_server.storage.memory import MemoryEngine, MemorySnapshot
+from tests.kit.memory_engine import MemoryEngine, MemorySnapshot
 from tests.simulator.world.disk import SimulatedDisk
 
 Row = tuple[bytes, bytes]

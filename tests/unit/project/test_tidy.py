@@ -28,9 +28,8 @@ ENTRY_POINTS = {
     "kvorum.limits",
     "kvorum_cli.main",
     "kvorum_server.__main__",
-    "kvorum_server.storage.memory",
 }
-"""Modules imported or run externally: by users, console scripts, old pickles or the simulator."""
+"""Modules imported or run externally: by users, console scripts or old pickles."""
 
 RUN_AS_A_PROCESS = {"kvorum_server.__main__", "kvorum_server.node.log_checks"}
 """Modules whose tests run them as a process instead of importing them."""

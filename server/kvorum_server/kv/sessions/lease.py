@@ -100,7 +100,7 @@ class LeaseTable:
     The attached keys are listed only in the storage engine; memory holds their count. From
     feature level 7, new private leases are not in memory at all (see ``TtlIndex``).
 
-    >>> from kvorum_server.storage.memory import MemoryEngine
+    >>> from tests.kit.memory_engine import MemoryEngine
     >>> leases = LeaseTable(1, Overlay(MemoryEngine()), Config())
     >>> leases.begin_entry(index=9, stamp=1000)
     >>> leases.grant(5, ttl_ms=2000), leases.renew(5), leases.renew(6)

@@ -83,7 +83,7 @@ class Versions:
     are kept for reads at past revisions (MVCC).
 
     >>> from kvorum_server.config import Config
-    >>> from kvorum_server.storage.memory import MemoryEngine
+    >>> from tests.kit.memory_engine import MemoryEngine
     >>> overlay = Overlay(MemoryEngine())
     >>> leases = LeaseTable(1, overlay, Config())
     >>> versions = Versions(1, overlay, leases, revision=1, compacted_revision=0)

@@ -22,11 +22,11 @@ from kvorum_server.clients.logins import LoginRejected
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP, Entry, EntryKind
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.clients.login_setup import FAR, Node
 from tests.unit.server.multigroup.access_setup import ANN, BOB, GUARDED, Guarded
 

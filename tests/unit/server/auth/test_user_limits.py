@@ -17,10 +17,10 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.sessions.owners import Owners
 from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.multigroup.removed_users import COMMANDS_MAX, release_removed_users
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
 from tests.kit.access import ANONYMOUS_CALLER
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.multigroup.access_setup import ANN, BOB, CAT, GUARDED, Guarded
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded, put
 

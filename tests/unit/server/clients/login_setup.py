@@ -13,7 +13,7 @@ FAR = RemoteCaller("10.0.0.7:52114", is_encrypted=True)
 
 
 class Node:
-    """A node with the users of ``test_access``; bob has a password."""
+    """A node with the users of ``access_setup``; bob has a password."""
 
     def __init__(self, guarded: Guarded | None = None) -> None:
         self.guarded = guarded or Guarded()

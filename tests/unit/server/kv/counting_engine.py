@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.time_slice import stopped_clock
+from tests.kit.memory_engine import MemoryEngine
 
 
 class CountingEngine(MemoryEngine):

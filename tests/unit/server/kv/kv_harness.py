@@ -13,9 +13,9 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.timeline import time_prefix
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry, EntryKind
+from tests.kit.memory_engine import MemoryEngine
 
 SPACE = 7
 

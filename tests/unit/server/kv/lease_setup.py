@@ -2,8 +2,8 @@
 
 from kvorum_server.config import Config
 from kvorum_server.kv.sessions.lease import LeaseTable
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
+from tests.kit.memory_engine import MemoryEngine
 
 CONFIG = Config(range_keys_max=3, leases_max=10_000)
 

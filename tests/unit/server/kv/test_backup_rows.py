@@ -29,8 +29,8 @@ from kvorum_server.kv.versions.group_view import (
     restored_meta,
     slices,
 )
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, MetaRow
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 from tests.unit.server.multigroup.manager_setup import GROUP, alone, put, trio
 

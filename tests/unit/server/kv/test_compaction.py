@@ -6,9 +6,9 @@ from kvorum_proto.command_pb2 import Compact, Delete, ErrorCode, Put, SkipRevisi
 from kvorum_server.config import Config
 from kvorum_server.kv.rows import CHUNK_BYTES
 from kvorum_server.kv.versions.compaction import EVENT_BYTES, SAMPLES, Cleaner, Retention
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.history_setup import clear_all
 from tests.unit.server.kv.kv_harness import Harness
 

@@ -8,7 +8,7 @@ from kvorum_proto.command_pb2 import Delete, DeleteRange, Operation, Submission,
 from kvorum_proto.levels import DELETE_STEP_LEVEL
 from kvorum_server.config import KIB
 from kvorum_server.kv.commands.sweep import DELETE_STEP_BYTES
-from kvorum_server.storage.memory import MemoryEngine
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import Harness
 
 VALUE = bytes(DELETE_STEP_BYTES // 8)

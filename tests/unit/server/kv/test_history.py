@@ -10,9 +10,9 @@ from kvorum_proto.command_pb2 import Delete, Put, Range, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.versions.history import WALKED_MAX, History
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import Table, escape, table_prefix
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 KEYS = [b"a", b"a\x00", b"a\x00\xff", b"aa", b"b", b"c", b"\xff"]

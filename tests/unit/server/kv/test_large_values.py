@@ -18,8 +18,8 @@ from kvorum_proto.wire.backup_file import BackupItem, encode_item
 from kvorum_server.config import Config
 from kvorum_server.kv.versions.group_view import GroupView, restored_items
 from kvorum_server.kv.versions.large_values import value_row_key
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, Table, escape, table_prefix
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.counting_engine import CountingEngine
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 

@@ -30,10 +30,10 @@ from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.state_machine import CATALOG_COMMANDS
 from kvorum_server.storage.errors import NewerFormat
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import ROWS_FORMAT, DamagedRows, MetaRow
 from kvorum_server.types import Entry, EntryKind
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 

@@ -20,9 +20,9 @@ from kvorum_server.kv.rows import CHUNK_BYTES, HistoryKind, events, is_tombstone
 from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.versions.history import History
 from kvorum_server.kv.versions.mvcc import Versions, lease_of, value_of
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import DamagedRows, Table, table_end, table_prefix
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 

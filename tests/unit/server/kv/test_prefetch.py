@@ -5,8 +5,8 @@ import pytest
 from kvorum_proto.command_pb2 import Compare, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.prefetch import SAMPLE_STRIDE
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.time_slice import TimeSlice, stopped_clock
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import Harness
 
 CONFIG = Config(range_keys_max=30, scan_page_keys_max=30, row_cache_bytes=0)

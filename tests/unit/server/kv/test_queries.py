@@ -19,8 +19,8 @@ from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import Harness
 
 

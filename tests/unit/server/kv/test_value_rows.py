@@ -21,8 +21,8 @@ from kvorum_server.config import Config
 from kvorum_server.kv.versions.group_view import GroupView, restored_items, restored_meta
 from kvorum_server.kv.versions.mvcc import value_of
 from kvorum_server.replica.state_hash import shared_rows
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import MetaRow, Table
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 KEYS = [b"a", b"a\x00", b"b", b"c", b"d"]

@@ -11,12 +11,12 @@ from kvorum_server.events import (
     PeerDisconnected,
     Proposed,
 )
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.types import (
     CATALOG_GROUP,
     GroupId,
     NodeId,
 )
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,

@@ -9,7 +9,7 @@ from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.space import FLUSH_MS, DiskSpace
 from kvorum_server.node.status import alarms
 from kvorum_server.storage.engine import DataSize
-from kvorum_server.storage.memory import MemoryEngine
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.multigroup.lease_commands import TTL_MS, grant, keep_alive
 from tests.unit.server.multigroup.manager_setup import (
     CONFIG,

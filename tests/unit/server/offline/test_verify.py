@@ -18,13 +18,13 @@ from kvorum_server.offline.verify import main, show_entry, verify
 from kvorum_server.storage.data_directory import mark_state_corrupt
 from kvorum_server.storage.errors import DirectoryInUse, StateDamaged
 from kvorum_server.storage.filedisk import FileDisk, ReadOnlyDisk
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.record import EntriesAppended, HardStateChanged, ReplicaCreated
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import Table, escape, table_prefix
 from kvorum_server.storage.segment import PREFIX_BYTES, write_at
 from kvorum_server.types import CATALOG_GROUP, Configuration, Entry, EntryKind, HardState
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded
 from tests.unit.server.offline.damaged_rows import DAMAGES, Damage
 from tests.unit.server.offline.offline_setup import (

@@ -20,8 +20,8 @@ from kvorum_proto.levels import INITIAL_LEVEL
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
+from tests.kit.memory_engine import MemoryEngine
 from tests.unit.server.placement.catalog_setup import BOOTSTRAP, Catalog
 
 

@@ -13,10 +13,10 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.state_hash import StateHasher, row_hash, shared_rows
 from kvorum_server.state_machine import HASH_FORMAT
 from kvorum_server.storage.engine import space_prefix
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_prefix
 from kvorum_server.types import Entry, EntryKind
+from tests.kit.memory_engine import MemoryEngine
 
 CONFIG = Config(compaction_slice_rows=1)
 

@@ -15,8 +15,8 @@ from kvorum_server.config import Config
 from kvorum_server.events import Effects, Event, Proposed, Queried, Ticked
 from kvorum_server.replica.batching import Batcher, admit
 from kvorum_server.replica.outbox import Outbox
-from kvorum_server.storage.memory import MemorySnapshot
 from kvorum_server.types import HeartbeatRequest, NodeId
+from tests.kit.memory_engine import MemorySnapshot
 from tests.simulator.world.engine import SimulatedEngine
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.multigroup.manager_setup import (

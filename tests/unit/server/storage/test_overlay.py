@@ -8,8 +8,8 @@ from collections.abc import Mapping
 
 import pytest
 
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
+from tests.kit.memory_engine import MemoryEngine
 
 Row = tuple[bytes, bytes]
 

@@ -16,7 +16,6 @@ from kvorum_server.replica.snapshot_stream import (
 )
 from kvorum_server.replica.snapshot_transfers import CHUNKS_PER_TIMEOUT, SnapshotTransfers
 from kvorum_server.storage.engine import space_prefix
-from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.record import SnapshotInstalled
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import (
@@ -27,6 +26,7 @@ from kvorum_server.types import (
     SnapshotMeta,
     SnapshotResponse,
 )
+from tests.kit.memory_engine import MemoryEngine
 from tests.kit.tiers import slow_after
 from tests.unit.server.multigroup.manager_setup import GROUP, Machine, Sent, Trio, put, trio
 

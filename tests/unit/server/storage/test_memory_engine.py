@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from kvorum_server.storage.memory import MemoryEngine
+from tests.kit.memory_engine import MemoryEngine
 
 
 @pytest.fixture
