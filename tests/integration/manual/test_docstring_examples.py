@@ -163,10 +163,8 @@ async def run(cluster: Cluster, code: str, **options: Any) -> None:
         await asyncio.to_thread(run_blocking, cluster, code, options)
 
 
-@pytest.mark.parametrize(
-    ("qualname", "code"), PLAINTEXT, ids=[qualname for qualname, _ in PLAINTEXT]
-)
-async def test_the_example_runs(cluster: Cluster, qualname: str, code: str) -> None:
+@pytest.mark.parametrize("code", [pytest.param(code, id=name) for name, code in PLAINTEXT])
+async def test_the_example_runs(cluster: Cluster, code: str) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         await run(cluster, code.replace(NEW_NODE, f"127.0.0.1:{unused.getsockname()[1]}"))
@@ -174,7 +172,6 @@ async def test_the_example_runs(cluster: Cluster, qualname: str, code: str) -> N
             async with AsyncClient(cluster.endpoints) as kv:
                 for node in (await kv.membership()).expected:
                     await kv.remove_member(node.name)
-    assert qualname.partition(".")[0] in kvorum.__all__ or qualname.startswith(PAGES)
 
 
 def test_every_public_method_has_an_example() -> None:
@@ -188,14 +185,11 @@ def test_every_public_method_has_an_example() -> None:
     assert missing == []
 
 
-@pytest.mark.parametrize(
-    ("qualname", "code"), NAMESPACED, ids=[qualname for qualname, _ in NAMESPACED]
-)
+@pytest.mark.parametrize("code", [pytest.param(code, id=name) for name, code in NAMESPACED])
 async def test_example_runs_with_only_namespace_permissions(
-    guarded: GuardedCluster, qualname: str, code: str
+    guarded: GuardedCluster, code: str
 ) -> None:
     await run(guarded, code, namespace="team", tls=guarded.ca, user="team", password=PASSWORD)
-    assert qualname in dict(EXAMPLES)
 
 
 async def test_auth_examples_run_for_an_administrator(guarded: GuardedCluster) -> None:

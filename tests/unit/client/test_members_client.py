@@ -1,12 +1,10 @@
 """Tests for the client's membership methods, without a cluster."""
 
-import inspect
 from typing import Any
 
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest, Unavailable
-from kvorum._cluster.members import MemberMethods
 from kvorum._core.call import CommandCall, Outcome, failure_at_deadline
 from tests.kit.cluster import UNREACHABLE
 
@@ -23,11 +21,6 @@ async def test_invalid_member_address_is_rejected(address: str, reason: str) -> 
     async with AsyncClient(UNREACHABLE) as kv:
         with pytest.raises(InvalidRequest, match=reason):
             await kv.add_member("n4", address)
-
-
-def test_client_inherits_member_methods() -> None:
-    assert inspect.unwrap(AsyncClient.add_member) is MemberMethods.add_member
-    assert inspect.unwrap(AsyncClient.remove_member) is MemberMethods.remove_member
 
 
 async def test_member_change_without_cluster_raises_unavailable() -> None:

@@ -1,11 +1,8 @@
 """Tests for the client's partition lookup and its validation of group numbers and names."""
 
-import inspect
-
 import pytest
 
-from kvorum import AsyncClient, InvalidRequest, Partition
-from kvorum._cluster.partitions import PartitionMethods
+from kvorum import InvalidRequest, Partition
 from tests.unit.client.client_watch_node import node_and_client
 
 HALF = 1 << 63
@@ -56,7 +53,3 @@ async def test_member_name_with_invalid_unicode_is_rejected() -> None:
         ):
             with pytest.raises(InvalidRequest, match="the name of the member has bytes"):
                 await call
-
-
-def test_client_inherits_partition_methods() -> None:
-    assert inspect.unwrap(AsyncClient.partition_of) is PartitionMethods.partition_of

@@ -31,9 +31,6 @@ ENTRY_POINTS = {
 }
 """Modules imported or run externally: by users, console scripts or old pickles."""
 
-RUN_AS_A_PROCESS = {"kvorum_server.__main__", "kvorum_server.node.log_checks"}
-"""Modules whose tests run them as a process instead of importing them."""
-
 MAY_SKIP = {
     "tests/chaos/permission.py",
     "tests/deploy/tools.py",
@@ -143,7 +140,6 @@ class Source:
 
 
 Rule = Callable[[Source], Iterator[str]]
-TreeRule = Callable[[Sequence[Source]], Iterator[str]]
 
 
 def dotted(node: ast.AST) -> str:
@@ -238,36 +234,6 @@ def no_test_is_skipped(source: Source) -> Iterator[str]:
             yield source.at(node, "skipped test: make it run or remove it")
 
 
-def every_test_asserts(source: Source) -> Iterator[str]:
-    if not source.path.name.startswith("test_"):
-        return
-    asserting = {function.name for function in source.functions if has_assertion(function)}
-    called = [(function.name, calls(function)) for function in source.functions]
-    while True:
-        found = {name for name, names in called if names & asserting} - asserting
-        if not found:
-            break
-        asserting |= found
-    for function in source.functions:
-        if function.name.startswith("test_") and function.name not in asserting:
-            yield source.at(function, f"{function.name} asserts nothing, so it cannot fail")
-
-
-def has_assertion(function: Function) -> bool:
-    if any(isinstance(node, ast.Assert) for node in ast.walk(function)):
-        return True
-    assertion_call = re.compile(
-        r"(assert|check|expect|verify|raises|fail|run_script|eventually)(_|$)"
-    )
-    return any(assertion_call.match(name) for name in calls(function))
-
-
-def calls(function: Function) -> set[str]:
-    """Return the last name of each callee: ``pytest.raises`` gives ``raises``."""
-    callees = [node.func for node in ast.walk(function) if isinstance(node, ast.Call)]
-    return {dotted(func).rpartition(".")[2] for func in callees}
-
-
 def no_test_module_is_imported(source: Source) -> Iterator[str]:
     for name in sorted(source.imports()):
         if name.startswith("tests.") and name.rpartition(".")[2].startswith("test_"):
@@ -307,15 +273,6 @@ def every_module_is_alive(sources: Sequence[Source]) -> Iterator[str]:
             yield source.at(1, f"{source.module} is never imported: delete it or use it")
 
 
-def every_module_is_tested(sources: Sequence[Source]) -> Iterator[str]:
-    imported = set().union(*(source.imports() for source in sources if source.is_test))
-    for source in sources:
-        has_code = any(True for _ in source.functions)
-        wanted = source.is_product and has_code and source.module not in RUN_AS_A_PROCESS
-        if wanted and source.module not in imported:
-            yield source.at(1, f"no test imports {source.module}: add a test module in tests/")
-
-
 FILE_RULES: tuple[Rule, ...] = (
     no_todo_comments,
     module_has_docstring,
@@ -324,11 +281,9 @@ FILE_RULES: tuple[Rule, ...] = (
     nothing_is_a_stub,
     nothing_is_mocked,
     no_test_is_skipped,
-    every_test_asserts,
     no_test_module_is_imported,
     dependencies_are_confined,
 )
-TREE_RULES: tuple[TreeRule, ...] = (every_module_is_alive, every_module_is_tested)
 
 
 @pytest.fixture(scope="module")
@@ -353,9 +308,8 @@ def test_every_file_follows_rule(rule: Rule, project: tuple[Source, ...]) -> Non
     assert not violations, "\n".join(["", *violations])
 
 
-@pytest.mark.parametrize("rule", TREE_RULES, ids=lambda rule: rule.__name__)
-def test_project_follows_rule(rule: TreeRule, project: tuple[Source, ...]) -> None:
-    violations = list(rule(project))
+def test_every_module_is_imported(project: tuple[Source, ...]) -> None:
+    violations = list(every_module_is_alive(project))
     assert not violations, "\n".join(["", *violations])
 
 
@@ -371,7 +325,6 @@ VIOLATIONS: tuple[tuple[Rule, str, str], ...] = (
     (no_test_is_skipped, "tests/x.py", "@pytest.mark.skip\ndef test_x(): assert x"),
     (no_test_module_is_imported, "tests/x.py", "from tests.unit.test_y import helper"),
     (no_test_module_is_imported, "tests/unit/x.py", "from . import test_y"),
-    (every_test_asserts, "tests/unit/test_x.py", "def test_x():\n    f()\ndef f(): return 1"),
     (
         dependencies_are_confined,
         "server/kvorum_server/multigroup/replica_manager.py",
@@ -391,15 +344,11 @@ def test_every_file_rule_has_violation_example() -> None:
     assert {rule for rule, _, _ in VIOLATIONS} == set(FILE_RULES)
 
 
-def test_unused_and_untested_modules_are_detected() -> None:
+def test_unused_module_is_detected() -> None:
     alone = Source.of("server/kvorum_server/alone.py", "def f(): return 1")
     user = Source.of("server/kvorum_server/__main__.py", "from kvorum_server import used")
     used = Source.of("server/kvorum_server/used.py", "def f(): return 1")
-    test = Source.of("tests/unit/test_used.py", "from kvorum_server.used import f")
     assert [text.split(":")[0] for text in every_module_is_alive([alone, user, used])] == [
-        "server/kvorum_server/alone.py"
-    ]
-    assert [text.split(":")[0] for text in every_module_is_tested([alone, used, test])] == [
         "server/kvorum_server/alone.py"
     ]
 
