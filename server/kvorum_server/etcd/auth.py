@@ -11,8 +11,6 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
-from kvorum._cluster.members import _change as change_catalog
-from kvorum._operations import FIRST_KEY
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
@@ -21,6 +19,7 @@ from kvorum_server.clients.logins import LoginRejected, Logins, check_encrypted
 from kvorum_server.etcd.context import Context, EtcdMethod, check_size, parse, unary
 from kvorum_server.etcd.errors import USER_EMPTY, EtcdError, kvorum_failure
 from kvorum_server.etcd.grants import INVALID_MANAGEMENT, grant_of, permission_of
+from kvorum_server.gateway.sdk import FIRST_KEY, change_catalog
 from kvorum_server.gateway.statuses import NO_LEADER, PERMISSION_DENIED, Failure, etcd_failure
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.call_guard import CallGuard

@@ -1,6 +1,6 @@
 """The errors that only etcd's API has. Never reword one, because clients match the text."""
 
-from kvorum import _errors as sdk
+from kvorum import KvorumError
 from kvorum_proto.command_pb2 import PERMISSION_DENIED as DENIED_CODE
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error
 from kvorum_server.gateway.statuses import (
@@ -14,7 +14,7 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
 
-class EtcdError(sdk.KvorumError):
+class EtcdError(KvorumError):
     """The exception that a handler raises to fail an etcd API call. The ``failure`` attribute holds
     the gRPC status code and the message for the client.
     """
@@ -42,7 +42,7 @@ STREAM_NEEDS_LOGIN = kvorum_failure(
 )
 
 
-def failure_of(error: sdk.KvorumError) -> Failure:
+def failure_of(error: KvorumError) -> Failure:
     """Return etcd's equivalent of `error`. Keep kvorum's message if there is no equivalent."""
     if isinstance(error, EtcdError):
         return error.failure

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from kvorum._operations import FIRST_KEY
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
+from kvorum_server.gateway.sdk import FIRST_KEY
 from kvorum_server.gateway.statuses import etcd_failure
 from kvorum_server.transport.status import Status
 from kvorum_server.types import TO_THE_END

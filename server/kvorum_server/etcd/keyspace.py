@@ -7,13 +7,13 @@ the prefix ``{NAME}`` to every key, and kvorum stores all keys with that prefix 
 
 from typing import Final
 
-from kvorum._operations import FIRST_KEY, RESERVED, prefix_end
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.levels import UNDO_HISTORY_LEVEL
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.etcd.errors import EMPTY_KEY, EtcdError, kvorum_failure
 from kvorum_server.gateway.hold import Hold
+from kvorum_server.gateway.sdk import FIRST_KEY, RESERVED, prefix_end
 from kvorum_server.gateway.statuses import NO_LEADER
 from kvorum_server.gateway.subscription import has_leader_contact
 from kvorum_server.kv.machine import KvMachine

@@ -9,7 +9,6 @@ import math
 from collections.abc import Callable
 from functools import partial
 
-from kvorum._cluster.status import cluster_status, has_leaders
 from kvorum_proto import cluster_pb2
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.command_pb2 import Compact
@@ -26,6 +25,7 @@ from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.snapshot import serve_snapshot
 from kvorum_server.events import TransferRequested
 from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.sdk import cluster_status, has_leaders
 from kvorum_server.gateway.statuses import NO_LEADER, TIMED_OUT, etcd_failure
 from kvorum_server.transport.status import Status
 from kvorum_server.types import GroupId

@@ -4,11 +4,11 @@ import asyncio
 import hashlib
 from typing import Final
 
-from kvorum._cluster.backup import stream_backup
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.wire.backup_file import SHA256_BYTES, etcd_padding
 from kvorum_server.etcd.context import Context, minor_version
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
+from kvorum_server.gateway.sdk import stream_backup
 from kvorum_server.transport.framed_calls import UNREAD_SECONDS_MAX
 from kvorum_server.transport.status import Status
 

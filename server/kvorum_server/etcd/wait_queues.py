@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Final
 
 from kvorum import Compacted, KvorumError, PermissionDenied, Unauthenticated
-from kvorum._operations import prefix_end
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
@@ -29,6 +28,7 @@ from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
 from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.open_streams import CREDENTIALS_CHECK_SECONDS
+from kvorum_server.gateway.sdk import prefix_end
 from kvorum_server.gateway.statuses import PERMISSION_DENIED, Failure
 from kvorum_server.gateway.subscription import (
     EventBatch,

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from kvorum import Busy, Compacted, KvorumError
-from kvorum._operations import RESERVED
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.kv_pb2 import WatchCreate
@@ -18,6 +17,7 @@ from kvorum_server.etcd.keyspace import RESERVED_KEY, Keyspace
 from kvorum_server.etcd.watch_progress import NO_WATCH, ProgressRequests
 from kvorum_server.etcd.watcher import Buffers, Watcher, encode_events
 from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.sdk import RESERVED
 from kvorum_server.gateway.statuses import COMPACTED, PERMISSION_DENIED, STOPPED, Failure
 from kvorum_server.gateway.subscription import (
     EventEncoder,

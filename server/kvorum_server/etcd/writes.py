@@ -2,7 +2,6 @@
 
 from typing import Final, NamedTuple
 
-from kvorum._operations import TXN_DEPTH_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
@@ -10,6 +9,7 @@ from kvorum_server.etcd.errors import LEASE_PROVIDED, VALUE_PROVIDED, EtcdError,
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.selection import Selection
 from kvorum_server.etcd.spans import Span, overlay
+from kvorum_server.gateway.sdk import TXN_DEPTH_MAX
 from kvorum_server.gateway.statuses import KEY_NOT_FOUND, TOO_MANY_OPERATIONS
 from kvorum_server.kv.commands.admission import TXN_TOTAL_FACTOR
 from kvorum_server.transport.status import Status

@@ -11,12 +11,6 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from typing import Any, Final, Protocol
 
 from kvorum import Item, KvorumError
-from kvorum._core.call import CommandCall, QueryCall, Request
-from kvorum._core.results import Decoder
-from kvorum._core.route import Route
-from kvorum._core.routing import RoutingTable
-from kvorum._errors import from_wire
-from kvorum._io.caller import Caller
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.levels import TXN_QUERY_LEVEL
@@ -33,6 +27,16 @@ from kvorum_server.gateway.local_requests import STALE
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.gateway.requests import DEFAULT_SECONDS
+from kvorum_server.gateway.sdk import (
+    Caller,
+    CommandCall,
+    Decoder,
+    QueryCall,
+    Request,
+    Route,
+    RoutingTable,
+    from_wire,
+)
 from kvorum_server.gateway.subscription import EventEncoder, Subscriber, Subscription
 from kvorum_server.gateway.user_clients import UserClients, key_of
 from kvorum_server.multigroup.replica_manager import ReplicaManager

@@ -16,7 +16,6 @@ from functools import partial
 from typing import Protocol
 
 from kvorum import AsyncClient, ClientClosed, KvorumError
-from kvorum._io.channel import Dialled
 from kvorum_proto.command_pb2 import Error, ErrorCode
 from kvorum_proto.levels import ORIGIN_LEVEL
 from kvorum_proto.net.certificate_names import Names
@@ -30,6 +29,7 @@ from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.open_streams import OpenStreams
 from kvorum_server.gateway.origin import format_origin, on_behalf_of
 from kvorum_server.gateway.requests import REQUEST_MARGIN_BYTES, WRITE_METHODS
+from kvorum_server.gateway.sdk import Dialled
 from kvorum_server.gateway.statuses import grpc_failure_of
 from kvorum_server.gateway.store import (
     LEASE_METHODS,

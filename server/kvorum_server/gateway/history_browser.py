@@ -7,19 +7,20 @@ from copy import deepcopy
 from itertools import count
 
 from kvorum import AsyncClient, Event, InvalidRequest
-from kvorum._kv.timeline import Timeline, key_or_prefix
-from kvorum._undo.changed_keys import ChangedKeys
-from kvorum._undo.history import (
-    Bulk,
-    Change,
-    Selection,
-    Span,
-    as_event,
-    folded,
-)
-from kvorum._undo.removed_ttls import records_ttls
 from kvorum_server.gateway.key_browser import PREVIEW_BYTES, READ_SECONDS, ROWS_MAX, encode, preview
 from kvorum_server.gateway.overview import Json
+from kvorum_server.gateway.sdk import (
+    Bulk,
+    Change,
+    ChangedKeys,
+    Selection,
+    Span,
+    Timeline,
+    as_event,
+    folded,
+    key_or_prefix,
+    records_ttls,
+)
 
 SEARCH_SECONDS = 10.0
 SAMPLE_KEYS = 20

@@ -18,9 +18,8 @@ from kvorum import (
     LevelEntry,
     Unavailable,
 )
-from kvorum._kv.timeline import item_at
-from kvorum._operations import glob_of, prefix_end
 from kvorum_server.gateway.overview import Json
+from kvorum_server.gateway.sdk import glob_of, item_at, prefix_end
 from kvorum_server.types import TO_THE_END
 
 READ_SECONDS = 2.0

@@ -9,15 +9,21 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvorum import DeadlineExceeded, KvorumError, UnknownOutcome
-from kvorum._core.call import CommandCall, QueryCall, Request, too_large
-from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
-from kvorum._errors import from_wire
-from kvorum._io.caller import Caller
 from kvorum_proto.command_pb2 import BUSY, PERMISSION_DENIED, UNCERTAIN, Error, Query, Result
 from kvorum_proto.levels import TXN_QUERY_LEVEL
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.events import Abandoned, Proposed, Queried, Reply
+from kvorum_server.gateway.sdk import (
+    FRAME_BYTES_MAX,
+    FRAME_REQUESTS_MAX,
+    Caller,
+    CommandCall,
+    QueryCall,
+    Request,
+    from_wire,
+    too_large,
+)
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.remote_caller import RemoteCaller
 

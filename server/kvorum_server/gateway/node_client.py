@@ -10,20 +10,26 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeVar
 
-from kvorum import AsyncClient
-from kvorum._core.call import CommandCall, QueryCall
-from kvorum._core.log import SILENT
-from kvorum._core.results import Decoder
-from kvorum._core.route import Route
-from kvorum._io.caller import Caller, Pending
-from kvorum._io.channel import Dial, Dialled, Stream
-from kvorum._io.environment import Environment
-from kvorum._io.login import LoggedIn
-from kvorum._types import Bytes, Duration
+from kvorum import AsyncClient, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.origin import ORIGIN
+from kvorum_server.gateway.sdk import (
+    SILENT,
+    Bytes,
+    Caller,
+    CommandCall,
+    Decoder,
+    Dial,
+    Dialled,
+    Environment,
+    LoggedIn,
+    Pending,
+    QueryCall,
+    Route,
+    Stream,
+)
 from kvorum_server.multigroup.space import QUOTA_EXCEEDED
 
 T = TypeVar("T")

@@ -20,9 +20,7 @@ from kvorum import (
     fault_tolerance_of,
     problems_of,
 )
-from kvorum._cluster.archives import archives_of
-from kvorum._cluster.problems import groups_without_quorum
-from kvorum._undo.reach import undo_since
+from kvorum_server.gateway.sdk import archives_of, groups_without_quorum, undo_since
 from kvorum_server.types import CATALOG_GROUP
 
 STATUS_SECONDS = 1.0

@@ -6,15 +6,18 @@ lock, election or queue requires permission to read its name. Any replica may re
 
 import asyncio
 
-from kvorum import AsyncClient, Item
-from kvorum._operations import RecipeKey
-from kvorum._recipes.inspection import contenders_of
-from kvorum._recipes.job_keys import Keys
-from kvorum._recipes.job_repair import JobInfo, JobState, Repair
-from kvorum._recipes.recipe import recipe_prefix
+from kvorum import AsyncClient, Item, JobInfo
 from kvorum_server.auth.subjects import subject_of
 from kvorum_server.gateway.key_browser import READ_SECONDS, encode, preview
 from kvorum_server.gateway.overview import Json
+from kvorum_server.gateway.sdk import (
+    JobState,
+    Keys,
+    RecipeKey,
+    Repair,
+    contenders_of,
+    recipe_prefix,
+)
 
 # Keep the type names of each page in alphabetical order. Stored keys start with the type name, and
 # pagination relies on key order.

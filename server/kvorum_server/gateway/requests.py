@@ -9,10 +9,10 @@ from typing import Any, Final, TypeVar
 from google.protobuf.message import DecodeError, Message
 
 from kvorum import InvalidRequest, LimitExceeded
-from kvorum._operations import RESERVED, TXN_DEPTH_MAX, as_key
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.config import Config
+from kvorum_server.gateway.sdk import RESERVED, TXN_DEPTH_MAX, as_key
 from kvorum_server.kv.commands.admission import count_txn
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.sessions.request_ids import DIGEST_BYTES

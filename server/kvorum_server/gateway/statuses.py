@@ -7,7 +7,32 @@ derived from the name of the exception class. ``docs/guide/other-languages.md`` 
 from http import HTTPStatus
 from typing import NamedTuple
 
-from kvorum import _errors as errors
+from kvorum import (
+    Busy,
+    ClientClosed,
+    Compacted,
+    DeadlineExceeded,
+    DiskFull,
+    FutureRevision,
+    InvalidRequest,
+    KeyNotFound,
+    KvorumError,
+    LeaseExists,
+    LeaseNotFound,
+    LimitExceeded,
+    Locked,
+    Malformed,
+    NotAnInteger,
+    OutOfBounds,
+    PermissionDenied,
+    RangeTooLarge,
+    SeveralPartitions,
+    TooStale,
+    Unauthenticated,
+    Unavailable,
+    UnknownOutcome,
+    WrongGroup,
+)
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.wire.rules import DUPLICATE_KEY
 from kvorum_server.transport.status import ERROR_KEY, Metadata, Status
@@ -16,7 +41,7 @@ OLDEST_REVISION_KEY = "kvorum-oldest-revision"
 """Metadata sent with COMPACTED: the oldest revision that can still be read."""
 
 
-class LevelTooLow(errors.KvorumError):
+class LevelTooLow(KvorumError):
     """A request needs a feature that the cluster has not enabled yet: the cluster-wide version
     number (its feature level) is too low.
     """
@@ -92,40 +117,38 @@ STATUS_BY_CODE = {
 """The error codes that have no exception class of their own."""
 
 STATUS_BY_ERROR = {
-    errors.InvalidRequest: ErrorStatus(Status.INVALID_ARGUMENT, "INVALID_REQUEST"),
-    errors.Malformed: ErrorStatus(Status.INVALID_ARGUMENT, "MALFORMED"),
-    errors.LimitExceeded: ErrorStatus(Status.INVALID_ARGUMENT, "LIMIT_EXCEEDED"),
-    errors.SeveralPartitions: ErrorStatus(Status.INVALID_ARGUMENT, "SEVERAL_PARTITIONS"),
-    errors.KeyNotFound: ErrorStatus(Status.NOT_FOUND, "KEY_NOT_FOUND", KEY_NOT_FOUND),
-    errors.LeaseNotFound: ErrorStatus(Status.NOT_FOUND, "LEASE_NOT_FOUND", LEASE_NOT_FOUND),
-    errors.LeaseExists: ErrorStatus(Status.ALREADY_EXISTS, "LEASE_EXISTS", LEASE_EXISTS),
-    errors.NotAnInteger: ErrorStatus(Status.FAILED_PRECONDITION, "NOT_AN_INTEGER"),
-    errors.RangeTooLarge: ErrorStatus(Status.FAILED_PRECONDITION, "RANGE_TOO_LARGE"),
+    InvalidRequest: ErrorStatus(Status.INVALID_ARGUMENT, "INVALID_REQUEST"),
+    Malformed: ErrorStatus(Status.INVALID_ARGUMENT, "MALFORMED"),
+    LimitExceeded: ErrorStatus(Status.INVALID_ARGUMENT, "LIMIT_EXCEEDED"),
+    SeveralPartitions: ErrorStatus(Status.INVALID_ARGUMENT, "SEVERAL_PARTITIONS"),
+    KeyNotFound: ErrorStatus(Status.NOT_FOUND, "KEY_NOT_FOUND", KEY_NOT_FOUND),
+    LeaseNotFound: ErrorStatus(Status.NOT_FOUND, "LEASE_NOT_FOUND", LEASE_NOT_FOUND),
+    LeaseExists: ErrorStatus(Status.ALREADY_EXISTS, "LEASE_EXISTS", LEASE_EXISTS),
+    NotAnInteger: ErrorStatus(Status.FAILED_PRECONDITION, "NOT_AN_INTEGER"),
+    RangeTooLarge: ErrorStatus(Status.FAILED_PRECONDITION, "RANGE_TOO_LARGE"),
     LevelTooLow: ErrorStatus(
         Status.FAILED_PRECONDITION, "LEVEL_TOO_LOW", http=HTTPStatus.SERVICE_UNAVAILABLE
     ),
-    errors.Unauthenticated: ErrorStatus(Status.UNAUTHENTICATED, "UNAUTHENTICATED", INVALID_TOKEN),
-    errors.PermissionDenied: ErrorStatus(
-        Status.PERMISSION_DENIED, "PERMISSION_DENIED", PERMISSION_DENIED
-    ),
-    errors.OutOfBounds: ErrorStatus(Status.OUT_OF_RANGE, "OUT_OF_BOUNDS"),
-    errors.Compacted: ErrorStatus(Status.OUT_OF_RANGE, "COMPACTED", COMPACTED, HTTPStatus.GONE),
-    errors.FutureRevision: ErrorStatus(Status.OUT_OF_RANGE, "FUTURE_REVISION", FUTURE_REVISION),
-    errors.Locked: ErrorStatus(Status.ABORTED, "LOCKED", TIMED_OUT),
-    errors.Busy: ErrorStatus(Status.RESOURCE_EXHAUSTED, "BUSY", TOO_MANY_REQUESTS),
-    errors.DiskFull: ErrorStatus(
+    Unauthenticated: ErrorStatus(Status.UNAUTHENTICATED, "UNAUTHENTICATED", INVALID_TOKEN),
+    PermissionDenied: ErrorStatus(Status.PERMISSION_DENIED, "PERMISSION_DENIED", PERMISSION_DENIED),
+    OutOfBounds: ErrorStatus(Status.OUT_OF_RANGE, "OUT_OF_BOUNDS"),
+    Compacted: ErrorStatus(Status.OUT_OF_RANGE, "COMPACTED", COMPACTED, HTTPStatus.GONE),
+    FutureRevision: ErrorStatus(Status.OUT_OF_RANGE, "FUTURE_REVISION", FUTURE_REVISION),
+    Locked: ErrorStatus(Status.ABORTED, "LOCKED", TIMED_OUT),
+    Busy: ErrorStatus(Status.RESOURCE_EXHAUSTED, "BUSY", TOO_MANY_REQUESTS),
+    DiskFull: ErrorStatus(
         Status.RESOURCE_EXHAUSTED, "DISK_FULL", NO_SPACE, HTTPStatus.INSUFFICIENT_STORAGE
     ),
-    errors.Unavailable: ErrorStatus(Status.UNAVAILABLE, "UNAVAILABLE", NO_LEADER),
-    errors.TooStale: ErrorStatus(Status.UNAVAILABLE, "TOO_STALE", NO_LEADER),
-    errors.WrongGroup: ErrorStatus(Status.UNAVAILABLE, "WRONG_GROUP", NO_LEADER),
-    errors.ClientClosed: ErrorStatus(Status.UNAVAILABLE, "STOPPING", STOPPED),
+    Unavailable: ErrorStatus(Status.UNAVAILABLE, "UNAVAILABLE", NO_LEADER),
+    TooStale: ErrorStatus(Status.UNAVAILABLE, "TOO_STALE", NO_LEADER),
+    WrongGroup: ErrorStatus(Status.UNAVAILABLE, "WRONG_GROUP", NO_LEADER),
+    ClientClosed: ErrorStatus(Status.UNAVAILABLE, "STOPPING", STOPPED),
     # HTTP status 504 is reserved for writes that may have been applied.
-    errors.DeadlineExceeded: ErrorStatus(
+    DeadlineExceeded: ErrorStatus(
         Status.DEADLINE_EXCEEDED, "DEADLINE_EXCEEDED", TIMED_OUT, HTTPStatus.SERVICE_UNAVAILABLE
     ),
-    errors.UnknownOutcome: ErrorStatus(Status.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME", TIMED_OUT),
-    errors.KvorumError: ErrorStatus(Status.UNKNOWN, "UNSPECIFIED"),
+    UnknownOutcome: ErrorStatus(Status.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME", TIMED_OUT),
+    KvorumError: ErrorStatus(Status.UNKNOWN, "UNSPECIFIED"),
 }
 """A class that is not listed uses the entry of its nearest base class."""
 
@@ -139,7 +162,7 @@ ETCD_BY_RULE = {
 }
 
 
-def error_status(error: errors.KvorumError) -> ErrorStatus:
+def error_status(error: KvorumError) -> ErrorStatus:
     """Return how the APIs report `error`."""
     if error._code in STATUS_BY_CODE:
         return STATUS_BY_CODE[error._code]
@@ -147,11 +170,11 @@ def error_status(error: errors.KvorumError) -> ErrorStatus:
     return found._replace(etcd=ETCD_BY_RULE.get(error._rule, found.etcd))
 
 
-def grpc_failure_of(error: errors.KvorumError) -> tuple[Status, str, Metadata]:
+def grpc_failure_of(error: KvorumError) -> tuple[Status, str, Metadata]:
     """Return the status, message and trailing metadata of a call that fails with `error`."""
     status, code, *_ = error_status(error)
     metadata = [(ERROR_KEY, code)]
-    if isinstance(error, errors.Compacted):
+    if isinstance(error, Compacted):
         metadata.append((OLDEST_REVISION_KEY, str(error.oldest_revision)))
-    is_stopping = isinstance(error, errors.ClientClosed)
+    is_stopping = isinstance(error, ClientClosed)
     return status, "the node is stopping; ask another one" if is_stopping else str(error), metadata

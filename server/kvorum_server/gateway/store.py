@@ -8,9 +8,6 @@ from typing import Any, TypeAlias
 from google.protobuf.message import Message
 
 from kvorum import InvalidRequest, Item, LeaseNotFound, UnknownOutcome
-from kvorum._core.scan import Paged
-from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
-from kvorum._operations import range_of
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.levels import REQUEST_IDS_LEVEL
@@ -26,6 +23,7 @@ from kvorum_server.gateway.requests import (
     get_query,
     parse,
 )
+from kvorum_server.gateway.sdk import Paged, complete_reads, has_truncated_reads, range_of
 from kvorum_server.gateway.statuses import LevelTooLow
 from kvorum_server.gateway.subscription import EventEncoder, has_current_replica
 from kvorum_server.gateway.watch_call import GrpcOutput, WatchCall, encode_changes

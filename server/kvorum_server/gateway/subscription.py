@@ -14,15 +14,12 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol, cast
 
 from kvorum import Busy, KvorumError, LimitExceeded, TooStale, Unavailable
-from kvorum._core.results import DONE
-from kvorum._core.watch_registry import QUIET_SECONDS, RETRYABLE_CODES
-from kvorum._errors import from_wire
-from kvorum._io.caller import Caller
 from kvorum_proto.command_pb2 import BUSY, Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.events import Watched
+from kvorum_server.gateway.sdk import DONE, QUIET_SECONDS, RETRYABLE_CODES, Caller, from_wire
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.remote_caller import RemoteCaller
 

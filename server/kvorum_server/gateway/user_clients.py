@@ -8,9 +8,9 @@ from itertools import islice
 from typing import TypeAlias
 
 from kvorum import ClientClosed
-from kvorum._io.caller import Caller
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.node_client import NodeClient
+from kvorum_server.gateway.sdk import Caller
 
 USERS_KEPT = 64
 """The number of clients that stay open however long they are unused."""

@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 from aiohttp import web
 
 from kvorum import ClientClosed, KvorumError, PermissionDenied, Unauthenticated, Unavailable
-from kvorum._errors import from_wire
 from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
+from kvorum_server.gateway.sdk import from_wire
 from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
 from kvorum_server.http.requests import TOKEN_COOKIE, connection_of, password_in

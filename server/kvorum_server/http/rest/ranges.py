@@ -8,13 +8,13 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from kvorum import Compacted, FutureRevision, InvalidRequest, Item
-from kvorum._operations import range_of
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.limits import PAGE_BYTES
 from kvorum_server.gateway.open_streams import OpenStreams
 from kvorum_server.gateway.requests import DEFAULT_SECONDS
+from kvorum_server.gateway.sdk import range_of
 from kvorum_server.gateway.subscription import (
     EventEncoder,
     Subscriber,

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from urllib.parse import unquote_to_bytes
 
 from kvorum import InvalidRequest
-from kvorum._operations import INT64_MAX
+from kvorum_server.gateway.sdk import INT64_MAX
 
 
 def percent_decode(text: str) -> bytes:

@@ -1,0 +1,107 @@
+"""The private parts of the client library on which the server depends.
+
+The gateway runs the library on behalf of its callers, and needs more than the public interface. No
+other module of the server may import a private module of ``kvorum``; ``.importlinter`` checks this.
+Import public names directly from ``kvorum``.
+"""
+
+from kvorum._cluster.archives import archives_of
+from kvorum._cluster.backup import stream_backup
+from kvorum._cluster.members import _change as change_catalog
+from kvorum._cluster.problems import groups_without_quorum
+from kvorum._cluster.status import cluster_status, has_leaders
+from kvorum._core.call import CommandCall, QueryCall, Request, too_large
+from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
+from kvorum._core.log import SILENT
+from kvorum._core.results import DONE, Decoder
+from kvorum._core.route import Route
+from kvorum._core.routing import RoutingTable
+from kvorum._core.scan import Paged
+from kvorum._core.watch_registry import QUIET_SECONDS, RETRYABLE_CODES
+from kvorum._errors import from_wire
+from kvorum._io.caller import Caller, Pending
+from kvorum._io.channel import Dial, Dialled, Stream
+from kvorum._io.environment import Environment
+from kvorum._io.login import LoggedIn
+from kvorum._kv.timeline import Timeline, item_at, key_or_prefix
+from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
+from kvorum._operations import (
+    FIRST_KEY,
+    INT64_MAX,
+    RESERVED,
+    TXN_DEPTH_MAX,
+    RecipeKey,
+    as_key,
+    glob_of,
+    prefix_end,
+    range_of,
+)
+from kvorum._recipes.inspection import contenders_of
+from kvorum._recipes.job_keys import Keys
+from kvorum._recipes.job_repair import JobState, Repair
+from kvorum._recipes.recipe import recipe_prefix
+from kvorum._types import Bytes
+from kvorum._undo.changed_keys import ChangedKeys
+from kvorum._undo.history import Bulk, Change, Selection, Span, as_event, folded
+from kvorum._undo.reach import undo_since
+from kvorum._undo.removed_ttls import records_ttls
+
+__all__ = [
+    "DONE",
+    "FIRST_KEY",
+    "FRAME_BYTES_MAX",
+    "FRAME_REQUESTS_MAX",
+    "INT64_MAX",
+    "QUIET_SECONDS",
+    "RESERVED",
+    "RETRYABLE_CODES",
+    "SILENT",
+    "TXN_DEPTH_MAX",
+    "Bulk",
+    "Bytes",
+    "Caller",
+    "Change",
+    "ChangedKeys",
+    "CommandCall",
+    "Decoder",
+    "Dial",
+    "Dialled",
+    "Environment",
+    "JobState",
+    "Keys",
+    "LoggedIn",
+    "Paged",
+    "Pending",
+    "QueryCall",
+    "RecipeKey",
+    "Repair",
+    "Request",
+    "Route",
+    "RoutingTable",
+    "Selection",
+    "Span",
+    "Stream",
+    "Timeline",
+    "archives_of",
+    "as_event",
+    "as_key",
+    "change_catalog",
+    "cluster_status",
+    "complete_reads",
+    "contenders_of",
+    "folded",
+    "from_wire",
+    "glob_of",
+    "groups_without_quorum",
+    "has_leaders",
+    "has_truncated_reads",
+    "item_at",
+    "key_or_prefix",
+    "prefix_end",
+    "range_of",
+    "recipe_prefix",
+    "records_ttls",
+    "stream_backup",
+    "too_large",
+    "undo_since",
+]
