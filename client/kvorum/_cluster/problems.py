@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from kvorum._cluster.archives import archive_problems
 from kvorum._cluster.limit_usage import limit_problems
+from kvorum._core.routing import CATALOG_GROUP
 from kvorum._types import (
     ClusterStatus,
     FaultTolerance,
@@ -20,7 +21,6 @@ from kvorum._types import (
 )
 from kvorum_proto.agreement import VOTERS_MAX
 
-CATALOG_GROUP = 0
 LAG_MAX = 1000
 """The number of entries that a replica may lag before it is reported."""
 LOOP_LAG_MS_MAX = 250.0
