@@ -7,7 +7,8 @@ from kvorum._core import scan as _scan
 from kvorum._core.results import RANGE
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
-from kvorum._kv.key_value import KeyValue, allow_staleness
+from kvorum._kv.key_value import KeyValue
+from kvorum._kv.reading import allow_staleness
 from kvorum._operations import (
     TO_THE_END,
     as_bytes,

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest
-from kvorum._kv.key_value import STALENESS_MS_MAX, as_staleness_ms
+from kvorum._kv.reading import STALENESS_MS_MAX, as_staleness_ms
 from tests.kit.cluster import UNREACHABLE
 
 REFUSED: dict[str, Callable[[AsyncClient], Awaitable[object]]] = {

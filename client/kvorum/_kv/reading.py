@@ -1,0 +1,388 @@
+"""The methods that read and watch keys.
+
+Reads are linearizable unless the caller allows staleness. Any sufficiently fresh replica can serve
+a stale read, which takes load off the leaders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from datetime import datetime
+from typing import Literal
+
+from kvorum._core import scan as _scan
+from kvorum._core.results import (
+    GET,
+    RANGE,
+)
+from kvorum._errors import InvalidRequest
+from kvorum._io.caller import Caller, Pending
+from kvorum._io.user_warning import warn_if_string
+from kvorum._kv.base import ClientBase
+from kvorum._kv.key_dict import KeyDict
+from kvorum._kv.timeline import Revisions, Timeline, as_point
+from kvorum._kv.watch import Places, Watch
+from kvorum._operations import (
+    UINT32_MAX,
+    as_key,
+    as_seconds,
+    glob_of,
+    range_of,
+)
+from kvorum._types import (
+    Bytes,
+    Duration,
+    Item,
+    ScanResult,
+    Time,
+)
+from kvorum_proto.command_pb2 import Query
+from kvorum_proto.kv_pb2 import WatchCreate
+
+STALENESS_MS_MAX = 1_000_000_000
+
+
+class ReadMethods(ClientBase):
+    """Read methods of `AsyncClient`."""
+
+    async def get(
+        self,
+        key: Bytes,
+        *,
+        revision: int | Time = 0,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Item | None:
+        """Read one key.
+
+        Args:
+            key: The key.
+            revision: Read the key as of this revision, or a time such as `"10m ago"`; 0 reads the
+                latest.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The item, or None if the key is absent.
+
+        Raises:
+            Compacted: `revision` has been compacted.
+            FutureRevision: `revision` does not exist yet.
+            TooStale: No reachable replica satisfies `max_staleness`.
+
+        Example::
+
+            first = await kv.put("color", "red")
+            await kv.put("color", "blue")
+            assert (await kv.get("color")).value == b"blue"
+            assert (await kv.get("color", revision=first.revision)).value == b"red"
+        """
+        self._caller.dispatcher.pending.check_capacity()
+        query = Query()
+        message = query.get
+        message.key = name = as_key(key)
+        if revision:
+            point = as_point(revision, "revision")
+            timeline = await Timeline.of(self._caller, name, b"", timeout, "get")
+            (message.revision,) = (await timeline.at(point)).values()
+        if max_staleness is not None:
+            allow_staleness(query, max_staleness)
+        table = self._caller.dispatcher.table
+        if table is None:
+            table = await self._caller.table("get", timeout)
+        route = self._caller.route(table, name, stale=max_staleness is not None)
+        return await self._caller.query(route, query, GET, timeout)
+
+    async def get_many(
+        self,
+        keys: Iterable[Bytes],
+        *,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> KeyDict[Item | None]:
+        """Read many keys concurrently.
+
+        The reads are independent and do not form a snapshot. More than 16,384 keys are read in
+        steps of that size.
+
+        Args:
+            keys: The keys.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
+            timeout: The deadline for each step, in seconds.
+
+        Returns:
+            The item for each key, or None for an absent key.
+
+        Raises:
+            TooStale: No reachable replica satisfies `max_staleness`.
+
+        Example::
+
+            await kv.put("a", "1")
+            items = await kv.get_many(["a", "b"])
+            assert items["a"].value == b"1" and items[b"b"] is None
+        """
+        warn_if_string(keys, "keys")
+        names = list(dict.fromkeys(map(as_key, keys)))
+        template, stale = Query(), max_staleness is not None
+        if max_staleness is not None:
+            allow_staleness(template, max_staleness)
+        table = await self._caller.table("get", timeout)
+
+        def start(name: bytes) -> Pending[Item | None]:
+            query = Query()
+            query.CopyFrom(template)
+            query.get.key = name
+            return self._caller.start_query(
+                self._caller.route(table, name, stale=stale), query, GET, timeout
+            )
+
+        items = await self._caller.finish_each(start, names)
+        return KeyDict(zip(names, items, strict=True))
+
+    def scan(
+        self,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        match: Bytes | None = None,
+        limit: int = 0,
+        reverse: bool = False,
+        keys_only: bool = False,
+        revision: int | Time = 0,
+        max_staleness: Duration | None = None,
+        page_size: int = 1000,
+        timeout: Duration | None = None,
+    ) -> AsyncIterator[Item]:
+        """Iterate over the items of a range in key order.
+
+        Pages are fetched during iteration, all at the revision of the first page, so the scan sees
+        a snapshot of each partition. The snapshots of different partitions are taken close
+        together, but not at the same instant.
+
+        Args:
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            match: Return only the keys that match this pattern, as in `fnmatch`: `*` matches any
+                text, including slashes. The client filters the keys, and reads all that start with
+                the text before the first wildcard.
+            limit: The maximum number of items; 0 means no limit.
+            reverse: Iterate in descending key order.
+            keys_only: Omit the values.
+            revision: Read as of this revision, or a time such as `"10m ago"`; 0 reads the latest.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
+            page_size: The maximum number of items per request.
+            timeout: The deadline for each page, in seconds.
+
+        Returns:
+            An iterator over the items.
+
+        Raises:
+            Compacted: The scan's revision has been compacted.
+            SeveralPartitions: `revision` is a number and the range spans partitions.
+
+        Example::
+
+            await kv.put_many({"user/1": "Ada", "user/2": "Grace", "group/1": "all"})
+            assert [item.value async for item in kv.scan(prefix="user/")] == [b"Ada", b"Grace"]
+        """
+        key, range_end = range_of(start, end, prefix)
+        if limit < 0 or page_size < 1:
+            raise InvalidRequest(
+                f"limit must be at least 0 and page_size at least 1, but they are {limit} and "
+                f"{page_size}"
+            )
+        matches = None
+        if match is not None:
+            key, range_end, matches = glob_of(match, key, range_end)
+        query = Query()
+        query.range.key, query.range.range_end = key, range_end
+        query.range.limit = min(page_size if matches else limit or page_size, page_size, UINT32_MAX)
+        query.range.reverse, query.range.keys_only = reverse, keys_only
+        point = as_point(revision, "revision")
+        if max_staleness is not None:
+            allow_staleness(query, max_staleness)
+
+        async def pages() -> AsyncIterator[Iterable[Item]]:
+            timeline = await Timeline.of(self._caller, key, range_end, timeout, "scan")
+            revisions, left = await timeline.at(point), limit or None
+            found = scan_groups(self._caller, query, revisions, 0 if matches else limit, timeout)
+            async for page in found:
+                if matches:
+                    page[:] = [item for item in page if matches(item.key)][:left]
+                    left = left and left - len(page)
+                yield page
+                if left == 0:
+                    return
+
+        return _scan.Paged(pages())
+
+    async def count(
+        self,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Count the keys in a range. Without arguments, count all keys.
+
+        Each partition counts at its own revision. Counting takes time for each key, and is
+        interleaved with other work. Once a node has counted all keys of a partition, it keeps that
+        total up to date and does not need to count them again.
+
+        Args:
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            max_staleness: Accept a result that is up to this many seconds old, from any replica.
+                The special value 0 means no age limit. By default the read is linearizable.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The number of keys.
+
+        Raises:
+            TooStale: No reachable replica satisfies `max_staleness`.
+
+        Example::
+
+            await kv.put_many({"user/1": "Ada", "user/2": "Grace"})
+            assert await kv.count(prefix="user/") == 2
+        """
+        key, range_end = range_of(start, end, prefix)
+        query = Query()
+        query.range.key, query.range.range_end, query.range.count_only = key, range_end, True
+        if max_staleness is not None:
+            allow_staleness(query, max_staleness)
+        table = await self._caller.table("count", timeout)
+        calls = []
+        for group in table.groups_of_range(key, range_end):
+            route = self._caller.dispatcher.route(group, any_replica=max_staleness is not None)
+            calls.append(self._caller.start_query(route, query, RANGE, timeout))
+        pages = await self._caller.finish_all(calls)
+        return sum(page.count for page in pages)
+
+    async def restore_point(
+        self, *, prefix: Bytes = b"", timeout: Duration | None = None
+    ) -> int | datetime:
+        """Return the present as a target for `revert`, regardless of this machine's clock.
+
+        Args:
+            prefix: The keys that may be reverted.
+            timeout: The deadline in seconds.
+
+        Returns:
+            A revision, or the cluster's time if the prefix spans partitions.
+
+        Example::
+
+            point = await kv.restore_point(prefix="trial/")
+            await kv.put("trial/color", "red")
+            assert (await kv.revert(prefix="trial/", to=point)).deleted == 1
+        """
+        first, range_end = range_of(None, None, prefix)
+        timeline = await Timeline.of(self._caller, first, range_end, timeout, "restore_point")
+        return await timeline.restore_point()
+
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        from_revision: int | Places = 0,
+        previous: bool = False,
+        only: Literal["put", "delete"] | None = None,
+        timeout: Duration | None = None,
+    ) -> Watch:
+        """Watch a key or a range for changes. Without arguments, watch all keys.
+
+        The watch delivers each change once, in order. It starts when you enter `async with` or
+        first read from it. By default it skips the writes that were acknowledged before then.
+
+        Args:
+            key: A single key to watch, instead of a range.
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            from_revision: The revision to start at. To resume an earlier watch, pass its saved
+                position, the `Watch.places` property.
+            previous: Include the previous item in each event, unless it is compacted.
+            only: Deliver only `"put"` or only `"delete"` events.
+            timeout: The deadline for starting the watch, in seconds. It does not limit the wait for
+                events.
+
+        Returns:
+            A `Watch` to enter with `async with` and iterate over.
+
+        Raises:
+            InvalidRequest: Both a key and a range are given, or `only` is invalid.
+
+        Example::
+
+            async with kv.watch(prefix="config/") as watch:
+                await kv.put("config/color", "red")
+                await kv.delete("config/color")
+                async for event in watch:
+                    print(event.kind, event.key, event.value)
+                    if event.kind == "delete":
+                        break
+        """
+        if key is None:
+            first, range_end = range_of(start, end, prefix)
+        elif start is end is prefix is None:
+            first, range_end = as_key(key), b""
+        else:
+            raise InvalidRequest("give either a key or a range, not both")
+        if only not in (None, "put", "delete"):
+            raise InvalidRequest(f'the argument "only" is {only!r}; it must be "put" or "delete"')
+        request = WatchCreate(
+            key=first,
+            range_end=range_end,
+            previous=previous,
+            without_puts=only == "delete",
+            without_deletes=only == "put",
+        )
+        return Watch(self._caller, request, from_revision, timeout)
+
+
+async def scan_groups(
+    caller: Caller, query: Query, revisions: Revisions, limit: int, timeout: Duration | None
+) -> AsyncIterator[list[Item]]:
+    """Yield the merged pages of the range `query`, with each group at its revision (0: latest)."""
+
+    def start(group: int, page: Query) -> Pending[ScanResult]:
+        if revisions[group]:
+            page = Query.FromString(page.SerializeToString())
+            page.range.revision = revisions[group]
+        route = caller.dispatcher.route(group, any_replica=bool(page.consistency))
+        return caller.start_query(route, page, RANGE, timeout)
+
+    async def read_page(group: int, page: Query) -> ScanResult:
+        return await caller.finish(start(group, page))
+
+    query = _scan.with_short_pages(query)
+    first_pages = await caller.finish_all([start(group, query) for group in revisions])
+    pages = _scan.pages(read_page, list(revisions), query, limit, first_pages)
+    del first_pages  # or they would stay in memory until the scan ends
+    async for page in pages:
+        yield page
+
+
+def allow_staleness(query: Query, max_staleness: Duration) -> None:
+    query.consistency, query.staleness_ms_max = Query.STALE, as_staleness_ms(max_staleness)
+
+
+def as_staleness_ms(max_staleness: Duration) -> int:
+    seconds = as_seconds(max_staleness)
+    if not 0 <= seconds * 1000 <= STALENESS_MS_MAX:
+        raise InvalidRequest(f"max_staleness is {seconds} s; it must be between 0 and 1,000,000")
+    return max(1, round(seconds * 1000)) if seconds else 0  # 0 means no limit

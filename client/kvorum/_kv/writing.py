@@ -1,0 +1,435 @@
+"""The methods that write and delete keys."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Mapping
+from typing import SupportsIndex, TypeVar
+
+from kvorum._core.results import (
+    DELETE,
+    DELETE_RANGE,
+    INCREMENT,
+    PUT,
+    TXN,
+    Decoder,
+    item_of,
+)
+from kvorum._errors import Conflict, InvalidRequest, SeveralPartitions
+from kvorum._io.caller import Caller, Pending
+from kvorum._io.user_warning import start_of, warn_application
+from kvorum._kv.base import ClientBase
+from kvorum._kv.fence import Fence, Holding, fences_of
+from kvorum._kv.fenced_write import fenced_write
+from kvorum._kv.key_dict import KeyDict
+from kvorum._kv.lease import grant_in
+from kvorum._operations import (
+    Compare,
+    Field,
+    Increment,
+    as_bytes,
+    as_key,
+    as_ttl_ms,
+    check_everything,
+    range_of,
+    write_increment,
+    write_lifetime,
+)
+from kvorum._types import (
+    Bytes,
+    DeleteRangeResult,
+    DeleteResult,
+    Duration,
+    Item,
+    PutResult,
+)
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.command_pb2 import CommandBatch
+from kvorum_proto.levels import RANGE_DELETE_IDS_LEVEL
+
+T = TypeVar("T")
+
+_OPEN_RANGE_WARNING = (
+    "delete_range(KEY) deletes every key from KEY on; pass prefix= for the keys below it, or "
+    "start= if that is intended"
+)
+
+
+class WriteMethods(ClientBase):
+    """Write methods of `AsyncClient`."""
+
+    async def put(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        lease: SupportsIndex | None = None,
+        ttl: Duration | None = None,
+        previous: bool = False,
+        holding: Holding = None,
+        timeout: Duration | None = None,
+    ) -> PutResult:
+        """Store a value under a key.
+
+        Without `lease` or `ttl` the key does not expire, even if it had a lease before.
+
+        Args:
+            key: The key.
+            value: The value.
+            lease: A `Lease` or a lease id. The key is deleted when the lease expires or is revoked.
+            ttl: Delete the key after this many seconds. Cannot be combined with `lease`.
+            previous: Include the replaced item in the result.
+            holding: A lock, permit, leadership, job or `Fence`, or a list of them. The cluster
+                applies the write only while all are held.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The revision of the write and, if requested, the replaced item.
+
+        Raises:
+            LeaseNotFound: The lease does not exist.
+            LeaseLost: The `Lease`, or a job in `holding`, has been lost.
+            LockLost: A lock in `holding` has been lost. Nothing was written.
+
+        Example::
+
+            await kv.put("color", "red")
+            result = await kv.put("color", "blue", previous=True)
+            assert result.previous.value == b"red"
+        """
+        self._caller.dispatcher.pending.check_capacity()
+        batch, fences = CommandBatch(), fences_of(holding)
+        message = batch.submissions.add().put
+        message.key = as_key(key)
+        message.value = as_bytes(value, "value")
+        if previous:
+            message.previous = True
+        if lease is not None or ttl is not None:
+            write_lifetime(message, lease, ttl)
+            table = await self._caller.table("put", None)
+            await grant_in(table.group_of(message.key), lease)
+        return await _write(self._caller, message.key, batch, PUT, fences, timeout)
+
+    async def put_many(
+        self, items: Mapping[str, Bytes] | Mapping[bytes, Bytes], *, timeout: Duration | None = None
+    ) -> KeyDict[PutResult]:
+        """Store many values concurrently. The writes are neither atomic nor ordered.
+
+        If some writes fail, the error is raised after all have finished. More than 16,384 values
+        are written in steps of that size, and an error ends the call after its step.
+
+        Args:
+            items: The values by key.
+            timeout: The deadline for each step, in seconds.
+
+        Returns:
+            The result of each write, by key.
+
+        Raises:
+            UnknownOutcome: Some values were stored, but a partition was unavailable for the rest.
+
+        Example::
+
+            results = await kv.put_many({"a": "1", "b": "2"})
+            assert set(results) == {b"a", b"b"}
+        """
+        values = {as_key(key): as_bytes(value, "value") for key, value in items.items()}
+        table = await self._caller.table("put", timeout)
+
+        def start(key: bytes) -> Pending[PutResult]:
+            batch = CommandBatch()
+            message = batch.submissions.add().put
+            message.key, message.value = key, values[key]
+            return self._caller.start_command(self._caller.route(table, key), batch, PUT, timeout)
+
+        results = await self._caller.finish_each(start, list(values))
+        return KeyDict(zip(values, results, strict=True))
+
+    async def delete(
+        self,
+        key: Bytes,
+        *,
+        previous: bool = False,
+        holding: Holding = None,
+        timeout: Duration | None = None,
+    ) -> DeleteResult:
+        """Delete a key. Deleting an absent key is not an error.
+
+        Args:
+            key: The key.
+            previous: Include the deleted item in the result.
+            holding: Write only while this lock or job is held, as in `put`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            Whether the key existed, the revision and, if requested, the deleted item.
+
+        Example::
+
+            await kv.put("color", "red")
+            assert (await kv.delete("color")).deleted
+        """
+        self._caller.dispatcher.pending.check_capacity()
+        batch, fences = CommandBatch(), fences_of(holding)
+        message = batch.submissions.add().delete
+        message.key = as_key(key)
+        message.previous = previous
+        return await _write(self._caller, message.key, batch, DELETE, fences, timeout)
+
+    async def delete_range(
+        self,
+        first: Bytes | None = None,
+        /,
+        end: Bytes | None = None,
+        *,
+        start: Bytes | None = None,
+        prefix: Bytes | None = None,
+        previous: bool = False,
+        atomic: bool = False,
+        everything: bool = False,
+        timeout: Duration | None = None,
+    ) -> DeleteRangeResult:
+        """Delete the keys in a range.
+
+        A large range is deleted in atomic steps, concurrently in all its partitions. After an
+        error, some steps may have been applied; retry the call.
+
+        Args:
+            first: The positional form of `start`, as in `delete_range("a", "m")`.
+                `delete_range("a")` causes a warning, because it deletes all keys from "a" on.
+            start: The first key of the range. Defaults to the start of the key space.
+            end: The end of the range (exclusive). Defaults to the end of the key space.
+            prefix: Select the keys with this prefix, instead of `start` and `end`.
+            previous: Include the deleted items in the result.
+            atomic: Delete the whole range in one revision, or fail. The limit is 100,000 keys, or
+                1,000 with `previous`.
+            everything: Confirm that all keys should be deleted. Without it, arguments that select
+                all keys, such as `prefix=""` or no bounds at all, cause a warning.
+            timeout: The deadline for each step, in seconds.
+
+        Returns:
+            A result with the `deleted` count and a `revision` (0 if the range spans partitions).
+
+        Raises:
+            RangeTooLarge: `atomic` is set and the range has too many keys.
+            SeveralPartitions: `atomic` is set and the range spans partitions.
+            UnknownOutcome: A partition was unavailable, and other steps succeeded.
+
+        Example::
+
+            await kv.put_many({"cache/1": "a", "cache/2": "b"})
+            assert (await kv.delete_range(prefix="cache/")).deleted == 2
+        """
+        start = start_of("delete_range", first, start, end, _OPEN_RANGE_WARNING)
+        key, range_end = range_of(start, end, prefix)
+        if warning := check_everything(key, range_end, everything):
+            warn_application(warning)
+        table = await self._caller.table("delete_range", timeout)
+        positions = dict.fromkeys(table.groups_of_range(key, range_end), key)
+        is_spread = len(positions) > 1
+        if atomic and is_spread:
+            raise SeveralPartitions(
+                "the range spans several partitions, so it cannot be deleted atomically: give "
+                "its keys a common hash tag (keys with the same text in braces, such as {a}/1 and "
+                "{a}/2, share a partition), or omit atomic=True"
+            )
+        deleted, revision = 0, 0
+        items: list[Item] = []
+        # The id links the steps in the history, so that an undo selects exactly this delete.
+        has_id = not atomic and self._caller.dispatcher.directory.level >= RANGE_DELETE_IDS_LEVEL
+        identity = self._caller.environment.randomness.getrandbits(64) if has_id else 0
+        while positions:
+            calls = []
+            for group, position in positions.items():
+                batch = CommandBatch()
+                message = batch.submissions.add().delete_range
+                message.key, message.range_end = position, range_end
+                message.previous, message.atomic, message.id = previous, atomic, identity
+                route = self._caller.dispatcher.route(group)
+                calls.append(self._caller.start_command(route, batch, DELETE_RANGE, timeout))
+            responses = await self._caller.finish_all(calls, has_written=deleted > 0)
+            for answer in responses:
+                deleted, revision = deleted + answer.deleted, answer.revision
+                items += map(item_of, answer.previous)
+            positions = {
+                group: answer.next_key
+                for group, answer in zip(positions, responses, strict=True)
+                if answer.next_key
+            }
+        items.sort(key=lambda item: item.key)
+        return DeleteRangeResult(0 if is_spread else revision, deleted, tuple(items))
+
+    async def compare_and_set(
+        self,
+        key: Bytes,
+        value: Bytes,
+        *,
+        expected: Item | Bytes | None,
+        lease: SupportsIndex | None = None,
+        ttl: Duration | None = None,
+        keep_ttl: bool | None = None,
+        holding: Holding = None,
+        timeout: Duration | None = None,
+    ) -> PutResult:
+        """Store a value only if the key is in the expected state.
+
+        Args:
+            key: The key.
+            value: The new value.
+            expected: An `Item` (the key was not written since that read), a value (the key
+                currently has that value), or None (the key is absent).
+            lease: Attach the key to this lease, as in `put`.
+            ttl: Delete the key after this many seconds, as in `put`.
+            keep_ttl: True keeps the key's current lease or ttl. False removes it, as `put` does. By
+                default it is removed with a warning.
+            holding: Write only while this lock or job is held, as in `put`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            Conflict: The key is not in the expected state. `Conflict.current` is its item.
+
+        Example::
+
+            await kv.compare_and_set("config", "1", expected=None)
+            item = await kv.get("config")
+            await kv.compare_and_set("config", "2", expected=item)
+            try:
+                await kv.compare_and_set("config", "3", expected=item)
+            except Conflict as conflict:
+                assert conflict.current.value == b"2"
+        """
+        name, fences = as_key(key), fences_of(holding)
+        if expected is None or isinstance(expected, Item):
+            condition = is_unchanged(name, expected)
+        else:
+            condition = Field("value", name) == as_bytes(expected, "expected")
+        put = wire.Put(key=name, value=as_bytes(value, "value"))
+        write_lifetime(put, lease, ttl)
+        has_lifetime = lease is not None or ttl is not None
+        if keep_ttl and has_lifetime:
+            raise InvalidRequest("give only one of keep_ttl, lease and ttl")
+        put.ignore_lease = bool(keep_ttl) and expected is not None
+        if lease is not None:
+            await grant_in((await self._caller.table("txn", timeout)).group_of(name), lease)
+        may_have_lease = expected.lease != 0 if isinstance(expected, Item) else expected is not None
+        may_warn = may_have_lease and keep_ttl is None and not has_lifetime
+        revision, had_lease = await exchange(
+            self._caller, put, condition, timeout, reports_lease=may_warn, fences=fences
+        )
+        if had_lease:
+            warn_application(
+                "compare_and_set removed the ttl or lease of the key, which no longer expires; "
+                "pass keep_ttl=True to keep it, or keep_ttl=False to remove it without a warning"
+            )
+        return PutResult(revision)
+
+    async def increment(
+        self,
+        key: Bytes,
+        by: int = 1,
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        ttl: Duration | None = None,
+        holding: Holding = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Atomically add to the decimal integer stored under a key.
+
+        Args:
+            key: The key. An absent key counts as 0.
+            by: The number to add; may be negative.
+            minimum: The lowest allowed result.
+            maximum: The highest allowed result.
+            ttl: If this call creates the key, delete it after this many seconds. An existing key
+                keeps its expiry, so the key counts events in a fixed time window.
+            holding: Write only while this lock or job is held, as in `put`.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Returns:
+            The new value.
+
+        Raises:
+            NotAnInteger: The stored value is not a decimal integer.
+            OutOfBounds: The sum would exceed the bounds or the signed 64-bit range. The value is
+                unchanged.
+
+        Example::
+
+            assert await kv.increment("visits") == 1
+            assert await kv.increment("visits", by=10) == 11
+        """
+        self._caller.dispatcher.pending.check_capacity()
+        batch, fences = CommandBatch(), fences_of(holding)
+        command = batch.submissions.add()
+        write_increment(command.increment, Increment(key, by, minimum, maximum))
+        name = command.increment.key
+        if ttl is not None:
+            first = wire.Put(key=name, value=b"%d" % by, ttl_ms=as_ttl_ms(ttl))
+            # If `by` is out of bounds, a plain increment either fails or finds an existing key.
+            if (minimum is None or minimum <= by) and (maximum is None or by <= maximum):
+                txn = wire.Txn(
+                    compares=[is_unchanged(name, None).message],
+                    success=[wire.Operation(put=first)],
+                    failure=[wire.Operation(increment=command.increment)],
+                )
+                command.txn.CopyFrom(txn)
+                result = await _write(self._caller, name, batch, TXN, fences, timeout)
+                return by if result.succeeded else result.results[0].increment.value
+        return await _write(self._caller, name, batch, INCREMENT, fences, timeout)
+
+
+def _write(
+    caller: Caller,
+    key: bytes,
+    batch: CommandBatch,
+    decoder: Decoder[T],
+    fences: tuple[Fence, ...],
+    timeout: Duration | None,
+) -> Awaitable[T]:
+    if fences:
+        return fenced_write(caller, batch, decoder, fences, timeout)
+    return caller.command_on(key, batch, decoder, timeout)
+
+
+def is_unchanged(key: bytes, item: Item | None) -> Compare:
+    """Return a txn condition that is true if `key` has not been written since it was read as
+    `item`. If `item` is None, the condition is that the key is absent.
+    """
+    if item is None:
+        return Field("version", key) == 0
+    return Field("mod_revision", key) == item.mod_revision
+
+
+async def exchange(
+    caller: Caller,
+    put: wire.Put,
+    condition: Compare,
+    timeout: Duration | None,
+    *,
+    reports_lease: bool = False,
+    fences: tuple[Fence, ...] = (),
+) -> tuple[int, bool]:
+    """Apply `put` if `condition` holds, or raise `Conflict` with the current item. Return the
+    revision and, if `reports_lease`, whether the key had a lease.
+    """
+    batch, key = CommandBatch(), put.key
+    message = batch.submissions.add().txn
+    message.compares.append(condition.message)
+    message.success.add().put.CopyFrom(put)
+    if reports_lease:  # nested compares are evaluated before any write
+        message.success.add().txn.compares.add(key=key, relation=wire.Compare.NOT_EQUAL, lease=0)
+    message.failure.add().range.key = key
+    answer = await _write(caller, key, batch, TXN, fences, timeout)
+    if answer.succeeded:
+        return answer.revision, reports_lease and answer.results[1].txn.succeeded
+    found = answer.results[0].range.items
+    current = item_of(found[0]) if found else None
+    state = "is absent" if current is None else f"is at revision {current.mod_revision}"
+    raise Conflict(
+        f"the conditional write was not applied: the key {key!r} {state}, which does not match "
+        "the expected state; read it again and retry",
+        current,
+    )
