@@ -6,6 +6,7 @@
 This module is the entire public API. Names that start with an underscore may change.
 """
 
+from kvorum import _pickling
 from kvorum._archive.errors import ArchiveError
 from kvorum._blocking import BlockingEvent
 from kvorum._blocking_client import Client
@@ -290,8 +291,9 @@ __all__ = [
     "risks_of",
 ]
 
-# Tracebacks, reprs and pickles then show `kvorum.Client` instead of a private module.
 for _name in __all__:
     if isinstance(globals()[_name], type):
+        # Tracebacks, reprs and pickles then show `kvorum.Client` instead of a private module.
         globals()[_name].__module__ = __name__
+        _pickling.accept_older_pickles(globals()[_name])
 del _name

@@ -11,6 +11,8 @@ import pytest
 import kvorum
 from kvorum import AsyncClient, Client, Compacted, Conflict, Field, Item, KvorumError, Put, Txn
 from kvorum._errors import from_wire
+from kvorum._pickling import accept_older_pickles
+from kvorum._types import keys, membership, status
 from kvorum_proto import command_pb2 as wire
 
 PUBLIC = [kind for name in kvorum.__all__ if isinstance(kind := getattr(kvorum, name), type)]
@@ -46,6 +48,23 @@ def test_value_copy_is_equal(kind: Any) -> None:
     fields = {field.name: field.name for field in dataclasses.fields(kind)}
     value = kvorum.JSON if kind is kvorum.Codec else kind(**fields)
     assert all(other == value for other in copies(value))
+
+
+@pytest.mark.parametrize("kind", [keys.Item, membership.Member, status.NodeStatus])
+def test_pickle_names_the_public_module(kind: type) -> None:
+    assert pickle.dumps(kind, protocol=0).startswith(f"ckvorum\n{kind.__name__}\n".encode())
+
+
+def test_state_with_fewer_fields_gets_the_defaults() -> None:
+    @dataclasses.dataclass(frozen=True, slots=True)
+    class Result:
+        old: int
+        new: str = "default"
+
+    accept_older_pickles(Result)
+    loaded: Any = object.__new__(Result)
+    loaded.__setstate__([7])
+    assert loaded == Result(7, "default")
 
 
 def test_txn_copy_keeps_compares_and_operations() -> None:
