@@ -68,25 +68,23 @@ class BrowsingMethods(KeyValue):
             assert [entry.key for entry in entries] == [b"app/db/", b"app/name"]
             assert entries[0].is_prefix and entries[1].item.value == b"shop"
         """
-        level = _Level(self._caller, prefix, delimiter, timeout)
+        listing = _Listing(self._caller, prefix, delimiter, timeout)
         query = Query()
         query.range.key, query.range.range_end = range_of(None, None, prefix)
         query.range.keys_only = keys_only
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
         last = b"" if after is None else as_key(after, "after")
-        if last and not last.startswith(level.prefix):
+        if last and not last.startswith(listing.prefix):
             raise InvalidRequest(
                 f"the argument 'after' is {after!r}, which does not start with the prefix "
                 f"{prefix!r}; pass the key of an entry from a listing of the same prefix"
             )
-        return _scan.Paged(level.pages(query, last, as_whole(limit, "limit")))
+        return _scan.Paged(listing.pages(query, last, as_whole(limit, "limit")))
 
 
-class _Level:
-    """The state of one directory-style listing (`list_level`). The listing returns each
-    "subdirectory" as one entry and skips the keys inside it.
-    """
+class _Listing:
+    """The state of one call of `list_level`."""
 
     def __init__(
         self, caller: Caller, prefix: Bytes, delimiter: Bytes, timeout: Duration | None
@@ -102,9 +100,7 @@ class _Level:
     async def pages(
         self, query: Query, last: bytes, limit: int
     ) -> AsyncIterator[Iterable[LevelEntry]]:
-        """Yield pages of the keys and common prefixes after `last`, up to `limit` entries (0 for
-        all).
-        """
+        """Yield pages of the entries after the key `last`. A `limit` of 0 means no limit."""
         table = await self._caller.table("list_level", self._timeout)
         groups = table.groups_of_range(query.range.key, query.range.range_end)
         query.range.key = max(query.range.key, last)
@@ -123,9 +119,7 @@ class _Level:
             yield entries
 
     def _common_prefix(self, key: bytes) -> bytes:
-        """Return the "subdirectory" that contains `key`: the start of `key`, through the first
-        delimiter that follows ``self.prefix``. Return empty bytes if no delimiter follows.
-        """
+        """Return `key` through its first delimiter after the prefix, or b"" if it has none."""
         index = key.find(self._delimiter, len(self.prefix))
         return key[: index + len(self._delimiter)] if index >= 0 else b""
 
@@ -133,16 +127,19 @@ class _Level:
         """Read one page from `group`, with one item per common prefix. If the page ends within a
         prefix, `next_key` skips the rest of it.
         """
-        size = query.range.limit = self._page_sizes.get(group, PAGE_ITEMS_MIN)
+        size = self._page_sizes.get(group, PAGE_ITEMS_MIN)
+        query.range.limit = size
         route = self._caller.dispatcher.route(group, any_replica=bool(query.consistency))
         page = await self._caller.query(route, query, RANGE, self._timeout)
         items: list[Item] = []
-        common, repeats = b"", 0
+        common = b""
+        repeats = 0
         for item in page.items:
             if common and item.key.startswith(common):
                 repeats += 1
                 continue
-            common, repeats = self._common_prefix(item.key), 0
+            common = self._common_prefix(item.key)
+            repeats = 0
             items.append(Item(common, b"", 0, 0, 0) if common else item)
         next_key = page.next_key
         if common and next_key.startswith(common):

@@ -65,7 +65,8 @@ class CircuitBreaker:
 
     async def _responds(self, key: bytes) -> bool:
         try:
-            # A read would succeed even with a full disk. This write fails with `OutOfBounds`.
+            # The probe is a write, because a read would succeed even with a full disk. It stores
+            # nothing, because a healthy partition rejects it with `OutOfBounds`.
             await self.client.increment(key, maximum=0)
         except KvorumError as error:
             return not isinstance(error, OUTAGES)

@@ -25,7 +25,9 @@ class Fence:
     __slots__ = ("_caller", "_cluster", "_key", "_lose", "_token")
 
     def __init__(self, cluster: bytes, key: bytes, token: int) -> None:
-        self._cluster, self._key, self._token = cluster, bytes(key), token
+        self._cluster = cluster
+        self._key = bytes(key)
+        self._token = token
         self._caller: Caller | None = None
         self._lose: Callable[[], None] | None = None
 
@@ -82,22 +84,26 @@ class Fence:
         return Compare(key=self._key, relation=Compare.EQUAL, create_revision=self._token)
 
     def _read(self) -> RangeRead:
-        # The next consumer of a job reuses its key. A lock's is unique, but `proclaim` writes it.
+        """Return the read with which a transaction validates that the fence is still held."""
+        # The next consumer of a job reuses its key, so any write after the token means a loss. A
+        # lock's key is never reused, but `proclaim` rewrites it, so only its existence counts.
         revision = self._token if self._is_job else INT64_MAX
         return RangeRead(key=self._key, range_end=self._key + b"\x00", revision=revision, count=1)
 
     def _report_loss(self, caller: Caller) -> LeaseLost:
         """Mark the hold as lost, and return the error for a write of `caller`."""
-        if self._lose is not None and caller is self._caller:  # other clients have other threads
+        # Another client may run in another thread, from which `_lose` must not be called.
+        if self._lose is not None and caller is self._caller:
             self._lose()
-        return (LeaseLost if self._is_job else LockLost)(
+        error_type = LeaseLost if self._is_job else LockLost
+        return error_type(
             f"{self._name} is no longer held with token {self._token}, because it expired or was "
             "released or broken; nothing was written"
         )
 
 
 class Held(Protocol):
-    """A lock or a job, of either client."""
+    """A lock or a job, async or blocking."""
 
     @property
     def fence(self) -> Fence:
@@ -110,7 +116,8 @@ Holding: TypeAlias = Held | Fence | Iterable[Held | Fence] | None
 def own_fence(caller: Caller, key: bytes, token: int, lose: Callable[[], None]) -> Fence:
     """Return the fence of a hold of `caller`. `lose` runs if a write finds that it has ended."""
     fence = Fence(caller.dispatcher.cluster_id, key, token)
-    fence._caller, fence._lose = caller, lose
+    fence._caller = caller
+    fence._lose = lose
     return fence
 
 
@@ -119,8 +126,9 @@ def fences_of(holding: Holding) -> tuple[Fence, ...]:
     if holding is None:
         return ()
     given: object = holding
+    holders = given if isinstance(given, Iterable) and not isinstance(given, str) else [given]
     fences = []
-    for held in given if isinstance(given, Iterable) and not isinstance(given, str) else [given]:
+    for held in holders:
         fence = getattr(held, "fence", held)
         if not isinstance(fence, Fence):
             raise TypeError(
@@ -146,7 +154,8 @@ def check_cluster(caller: Caller, fences: Iterable[Fence]) -> None:
 
 async def find_loss(caller: Caller, fences: Sequence[Fence], timeout: Duration) -> LeaseLost | None:
     """Return the error for the first of `fences` that the cluster reports as ended, or None."""
-    table, calls = await caller.table("get", timeout), []
+    table = await caller.table("get", timeout)
+    calls = []
     for fence in fences:
         query = Query()
         query.get.key = fence._key

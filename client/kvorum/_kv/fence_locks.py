@@ -1,4 +1,8 @@
-"""Read-lock the keys of fences, so that they can protect writes to another partition."""
+"""Read-lock the keys of fences, so that they can protect writes to another partition.
+
+Writes that start in the same iteration of the event loop share one transaction. Its task starts in
+the next iteration, with the latest of their deadlines.
+"""
 
 import asyncio
 from collections.abc import Hashable, Iterator, Mapping, Sequence
@@ -16,7 +20,7 @@ _OVERRUN_SECONDS_MAX = 0.05
 """How long after its deadline a write waits for the shared request, whose error names the cause."""
 
 _unsent: dict[Hashable, "FenceLocks"] = {}
-"""The transactions that further writes can join. Each stays for one iteration of its loop."""
+"""The transactions whose task has not started, so that further writes can still join them."""
 
 
 class FenceLocks:
@@ -25,8 +29,12 @@ class FenceLocks:
     def __init__(
         self, caller: Caller, primary: int, fences: Mapping[int, Sequence[Fence]], name: Hashable
     ) -> None:
-        self._caller, self._primary, self._fences, self._name = caller, primary, fences, name
-        self._writes, self._deadline = 0, 0.0
+        self._caller = caller
+        self._primary = primary
+        self._fences = fences
+        self._name = name
+        self._writes = 0
+        self._deadline = 0.0
         self._identity: wire.TransactionId | None = None
         self._is_locked = False
         self._locking = asyncio.create_task(self._lock(), name="kvorum fence")
@@ -36,14 +44,17 @@ class FenceLocks:
         """Wait until all keys are locked, and return the id of the transaction."""
         self._deadline = max(self._deadline, deadline)
         await asyncio.wait([self._locking], timeout=deadline - asyncio.get_running_loop().time())
+        # If the shared request ends much later than this write, do not wait for its error.
         if not self._locking.done() and deadline + _OVERRUN_SECONDS_MAX < self._deadline:
             raise DeadlineExceeded(_NO_RESPONSE)
         return await asyncio.shield(self._locking)
 
     async def _lock(self) -> wire.TransactionId:
         self._stop_joins()
-        caller, calls = self._caller, []
-        self._identity = identity = await new_identity(caller, self._primary, self._deadline)
+        caller = self._caller
+        calls = []
+        identity = await new_identity(caller, self._primary, self._deadline)
+        self._identity = identity
         seconds = max(0.0, self._deadline - asyncio.get_running_loop().time())
         for group, fences in self._fences.items():
             batch = wire.CommandBatch()
@@ -85,9 +96,13 @@ def fence_locks(
     Blocks that start together share a read-only transaction, because a node's work grows with the
     square of the number of locks on one key.
     """
-    holds = frozenset((one._key, one._token) for group in fences.values() for one in group)
+    holds = frozenset((fence._key, fence._token) for group in fences.values() for fence in group)
+    # A transaction that commits a write cannot be shared, so it gets a unique name.
     name = (asyncio.get_running_loop(), caller, primary, holds) if is_read_only else object()
-    locks = _unsent[name] = _unsent.get(name) or FenceLocks(caller, primary, fences, name)
+    locks = _unsent.get(name)
+    if locks is None:
+        locks = FenceLocks(caller, primary, fences, name)
+        _unsent[name] = locks
     locks._writes += 1
     try:
         yield locks

@@ -49,7 +49,8 @@ async def fenced_write(
     """Send the command in `batch` and return its result, or raise the loss of one of `fences`."""
     table = await caller.table(decoder.arm, timeout)
     check_cluster(caller, fences)
-    budget, loop = CommitBudget(caller.seconds(timeout)), asyncio.get_running_loop()
+    budget = CommitBudget(caller.seconds(timeout))
+    loop = asyncio.get_running_loop()
     write = _FencedWrite(caller, table, batch.submissions[0], fences, budget.deadline)
     failures = itertools.count(1)
     while True:
@@ -57,18 +58,22 @@ async def fenced_write(
         try:
             return decoder.decode(await write.attempt())
         except (Conflict, Locked, TransactionAborted) as error:
-            write.is_contended |= isinstance(error, Conflict)
+            if isinstance(error, Conflict):
+                write.is_contended = True
             budget.record_failure(loop.time() - started_at)
             if loss := await find_loss(caller, fences, write.remaining):
                 raise loss from None
             await caller.back_off(next(failures), budget.last_start - loop.time())
             if budget.is_exhausted:
-                raise (Locked if isinstance(error, Locked) else DeadlineExceeded)(
+                error_type = Locked if isinstance(error, Locked) else DeadlineExceeded
+                raise error_type(
                     f"the fenced {decoder.arm} timed out, and nothing was written: {error}"
                 ) from error
 
 
 class _FencedWrite:
+    """The attempts to apply one command. Local fences are those in the command's partition."""
+
     def __init__(
         self,
         caller: Caller,
@@ -77,9 +82,13 @@ class _FencedWrite:
         fences: Sequence[Fence],
         deadline: float,
     ) -> None:
-        self._caller, self._deadline = caller, deadline
-        self._arm = arm = submission.WhichOneof("command") or ""
-        self._command = command = getattr(submission, arm)
+        self._caller = caller
+        self._deadline = deadline
+        arm = submission.WhichOneof("command") or ""
+        command = getattr(submission, arm)
+        self._arm = arm
+        """The name of the command's field in `Submission`, such as "put"."""
+        self._command = command
         self._operation = wire.Operation(**{arm: command})
         group = table.group_of_txn(command) if arm == "txn" else table.group_of(command.key)
         self._route = caller.dispatcher.route(group)
@@ -101,7 +110,9 @@ class _FencedWrite:
         self._check_support(is_old)
         with fence_locks(caller, self._route.group, self._remote, is_read_only=not is_old) as locks:
             identity = await locks.acquired(self._deadline)
-            return await (self._commit(identity) if is_old else self._send(identity))
+            if is_old:
+                return await self._commit(identity)
+            return await self._send(identity)
 
     def _check_support(self, is_old: bool) -> None:
         put = self._operation.put
@@ -123,26 +134,38 @@ class _FencedWrite:
         txn.success.append(self._operation)
         for fence in self._local:
             txn.compares.append(fence._compare())
-            if len(self._local) > 1:
+            if len(self._local) > 1:  # the failure branch then reports which fence was lost
                 txn.failure.add().txn.compares.append(fence._compare())
         decoder = replace(TXN, request=self._arm)
         response = await self._caller.command(self._route, batch, decoder, self.remaining)
         if response.succeeded:
             return response.results[0]
-        are_held = [result.txn.succeeded for result in response.results] or [False]
-        raise self._local[are_held.index(False)]._report_loss(self._caller)
+        are_held = [result.txn.succeeded for result in response.results]
+        lost = self._local[are_held.index(False)] if are_held else self._local[0]
+        raise lost._report_loss(self._caller)
 
     async def _commit(self, identity: wire.TransactionId) -> wire.Result:
-        """Below level 7, commit the command in the transaction. A read supplies its result."""
-        caller, command, part = self._caller, self._command, reads_of(self._local)
-        key, found, must_reread = command.key, wire.GetResult(), False
+        """Commit the command as the write of the transaction, as required below feature level 7.
+
+        A commit returns only a revision. The rest of the command's result is computed from a read
+        of the key.
+        """
+        caller = self._caller
+        command = self._command
+        part = reads_of(self._local)
+        key = command.key
+        found = wire.GetResult()
+        must_reread = False
         if self._arm != "put" or command.previous:
             found = await self._get(0)
-            # A read of a busy key is never current at the commit. The history then has the result.
+            # Normally the commit validates this read. That keeps failing for a key that is written
+            # often, so after a conflict the key is instead read from the history afterwards.
             if not self.is_contended:
                 part.reads.add(key=key, mod_revision=found.item.mod_revision)
             elif self._arm == "delete":
-                count = int(found.HasField("item"))
+                # Deleting an absent key creates no revision, so the commit must validate whether
+                # the key exists.
+                count = 1 if found.HasField("item") else 0
                 part.scans.add(key=key, range_end=key + b"\x00", revision=INT64_MAX, count=count)
                 must_reread = count > 0 and command.previous
             else:
@@ -150,7 +173,8 @@ class _FencedWrite:
         part.writes.append(self._operation)
         if self._arm == "put":
             part.writes[0].put.previous = False
-        batch, others = wire.CommandBatch(), sorted(self._remote)
+        batch = wire.CommandBatch()
+        others = sorted(self._remote)
         batch.submissions.add(
             decide=wire.Decide(transaction=identity, commit=True, part=part, participants=others)
         )
@@ -175,5 +199,6 @@ class _FencedWrite:
 
     async def _get(self, revision: int) -> wire.GetResult:
         query = wire.Query()
-        query.get.key, query.get.revision = self._command.key, revision
+        query.get.key = self._command.key
+        query.get.revision = revision
         return await self._caller.query(self._route, query, _GET, self.remaining)

@@ -78,12 +78,12 @@ class LossGuard:
         """The nesting depth; a reentrant lock can be entered repeatedly."""
         self._task: asyncio.Task[object] | None = None
         self._cancelling = 0
+        """The task's number of pending cancellations when it entered the block."""
         self._has_cancelled = False
 
     def reset(self, reason: Callable[[], str | None]) -> Callable[[str], None]:
-        """Clear the `lost` event and start monitoring a lock or lease that has just been acquired.
+        """Start to monitor a new acquisition, with `reason` as its `Loss.reason`.
 
-        `reason` is a function that returns why the lock or lease is lost, or None while it is held.
         Return a version of `lose` that has no effect after the next `reset`.
         """
         self.lost.clear()
@@ -99,9 +99,7 @@ class LossGuard:
         return lose
 
     def enter(self) -> None:
-        """Record that the current task has entered an `async with` block that holds a lock or
-        lease. With `cancel_on_loss`, this task is cancelled if the lock or lease is lost.
-        """
+        """Record that the current task has entered a block."""
         self._depth += 1
         if self._cancel and self._depth == 1:
             self._task = asyncio.current_task()
@@ -109,9 +107,7 @@ class LossGuard:
             self._cancelling = self._task.cancelling()
 
     def lose(self, reason: str) -> None:
-        """Report that the lock or lease was lost, by setting the `lost` event. With
-        `cancel_on_loss`, also cancel the task that runs the `async with` block.
-        """
+        """Set the `lost` event and, with `cancel`, cancel the block's task."""
         self._reason = reason
         self.lost.set()
         if self._task is not None:
@@ -129,12 +125,12 @@ class LossGuard:
             return None
         if self._has_cancelled and task is not None:
             self._has_cancelled = False
+            # If other code has also cancelled the task, its `CancelledError` must propagate.
             was_cancelled = task.uncancel() > self._cancelling
             if isinstance(error, asyncio.CancelledError):
                 return None if was_cancelled else self.failure()
         return self.failure() if error is None else None
 
     def failure(self, reason: str | None = None) -> KvorumError:
-        """Return the exception that reports the lost lock or lease."""
         reason = reason or self._reason or self.lost.reason()
         return self._error(f"{self._name} was lost: {reason}; this client no longer holds it")

@@ -15,10 +15,11 @@ class Completion:
     keys: tuple[bytes, ...]
     """The keys to delete, in order."""
     transactions: int = 0
-    """The number that have committed or may commit. If any, the job's block does not finish it."""
+    """How many have committed or may commit. Unless it is 0, the job's block leaves the job alone.
+    """
     is_committed: bool = False
     failure: KvorumError | None = None
-    """Why the latest one failed, if a retry may succeed. The job's block then returns the job."""
+    """The retryable error of the latest transaction. The job's block then returns the job."""
 
 
 @runtime_checkable

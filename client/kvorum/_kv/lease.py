@@ -1,10 +1,10 @@
 """Leases that the client renews automatically.
 
-In the cluster, each partition's Raft group keeps its own leases. A `Lease` therefore has a copy in
-every group that stores one of its keys, and all copies have the same id. The code calls these
-copies "parts". A copy is created when the lease is first used in that group.
+Each group keeps its own leases. A `Lease` therefore has a copy, called a part, in every group that
+stores one of its keys. All parts have the same id. A part is created when the lease is first used
+in its group.
 
-To the application, the copies behave like one lease. If one copy is lost, the client revokes the
+To the application, the parts behave like one lease. If one part is lost, the client revokes the
 others and reports the whole lease as lost.
 """
 
@@ -54,15 +54,14 @@ class Lease:
         self._id = 0
 
     def __repr__(self) -> str:
-        state = "lost" if self.lost.is_set() else "open" if self._is_open else "closed"
+        state = "open" if self._is_open else "closed"
+        if self.lost.is_set():
+            state = "lost"
         return f"<Lease {self._id} ttl={self.ttl:g} {state}>"
 
     @property
     def id(self) -> int:
-        """The id of this lease. Keys that are attached to the lease report this id in `Item.lease`.
-
-        The id is 0 until this `Lease` object is entered with `async with`.
-        """
+        """The id of the lease, as in `Item.lease`. It is 0 until the lease is entered."""
         return self._id
 
     def __index__(self) -> int:
@@ -126,11 +125,7 @@ class Lease:
             await wait_for_key_deletion(caller, self._id, groups, caller.seconds(None))
 
     def _end(self) -> list[KeptAliveLease]:
-        """Close this `Lease`, so that no more keys can be attached to it.
-
-        Return one `KeptAliveLease` for each partition in which the lease was granted. The caller
-        must revoke these.
-        """
+        """Stop accepting keys, and return the parts. The caller must revoke them."""
         self._is_open = False
         while self._unconfirmed:
             self._leases.revoke(self._unconfirmed.pop(), self._id)
@@ -155,14 +150,15 @@ class Lease:
         return self._id
 
     async def _grant_part(self, group: int) -> None:
-        """Create a copy of this lease in the Raft group `group`, and start renewing that copy. Each
-        group that stores keys of the lease needs its own copy.
-        """
-        caller, leases = self._leases.caller, self._leases
+        """Create the part in `group`, and start renewing it."""
+        caller = self._leases.caller
+        leases = self._leases
         route = caller.dispatcher.route(group)
-        granting, renewing = CommandBatch(), CommandBatch()
+        granting = CommandBatch()
+        renewing = CommandBatch()
         grant = granting.submissions.add().lease_grant
-        grant.lease, grant.ttl_ms = self._id, self._ttl_ms
+        grant.lease = self._id
+        grant.ttl_ms = self._ttl_ms
         renewing.submissions.add().lease_keep_alive.leases.append(self._id)
         self._unconfirmed.add(group)
         is_granted = False
@@ -180,7 +176,7 @@ class Lease:
                     is_granted = ttl_ms > 0
             since = await leases.renew_if_late(group, self._id, ttl=self.ttl, since=since)
         finally:
-            if not self._is_open:
+            if not self._is_open:  # the lease ended while its grant was in flight
                 leases.revoke(group, self._id)
         if not self._is_open:
             return
@@ -190,9 +186,7 @@ class Lease:
         )
 
     def _loss(self) -> str | None:
-        """Return an error message if this lease has expired in any partition, otherwise None. Here,
-        expired means that a whole TTL has passed on the local clock without a renewal.
-        """
+        """Return the reason if any part has outlived its TTL on the local clock, or else None."""
         # With several partitions, an open lease has no parts until its first key is written.
         if self._is_open and self._leases.caller.connections.is_inherited:
             return INHERITED
@@ -200,9 +194,6 @@ class Lease:
         return next(filter(None, overdue), None)
 
     def _part_ended(self, reason: str) -> None:
-        """Handle the loss of this lease in one partition: revoke it in all other partitions, and
-        report it as lost with the message `reason`.
-        """
         self._leases.drop(self._end())
         self._guard.lose(reason)
 
@@ -231,11 +222,7 @@ async def grant_in(group: int, lease: SupportsIndex | None) -> None:
 
 
 async def grant_all(group: int, txn: Txn) -> None:
-    """Make sure that the partition `group` has a server-side lease for each `Lease` object that a
-    put in `txn` uses.
-
-    Each partition keeps its own copy of a lease, so call this before running `txn` in `group`.
-    """
+    """Call `grant_in` for the lease of every put in `txn`."""
     for operation in (*txn.then, *txn.otherwise):
         match operation:
             case Txn():

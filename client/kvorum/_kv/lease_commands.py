@@ -49,7 +49,9 @@ class LeaseMethods(KeyValue):
             assert (await kv.get("worker/1")).lease == lease
         """
         command = Submission()
-        command.lease_grant.lease = lease = as_int64(lease, "lease") or _new_id(self._caller)
+        if as_int64(lease, "lease") == 0:
+            lease = _new_id(self._caller)
+        command.lease_grant.lease = lease
         command.lease_grant.ttl_ms = as_ttl_ms(ttl)
         request = _Broadcast(self._caller, timeout)
         granted, errors = await request.send(command, LEASE_GRANT)
@@ -190,11 +192,13 @@ class LeaseMethods(KeyValue):
             route = self._caller.route(
                 table, as_key(of_key, "of_key"), stale=bool(query.consistency)
             )
-            return (await self._caller.query(route, query, LEASE, timeout))[0]
+            info, _ = await self._caller.query(route, query, LEASE, timeout)
+            return info
         parts = [await self._lease_info_in_group(query, group, timeout) for group in table.groups]
         info = _merge_parts([part for part in parts if part is not None])
+        # A lease from `grant_lease` exists in every partition, so a missing part has ended.
         if info is not None and None in parts and lease < MANAGED_LEASE_MIN and not info.private:
-            return replace(info, ending=True)  # it has ended in some partitions
+            return replace(info, ending=True)
         return info
 
     async def _lease_info_in_group(
@@ -207,7 +211,8 @@ class LeaseMethods(KeyValue):
         while True:
             query = Query()
             query.CopyFrom(template)
-            query.lease.key, query.lease.limit = next_key, KEYS_PER_PAGE
+            query.lease.key = next_key
+            query.lease.limit = KEYS_PER_PAGE
             info, next_key = await self._caller.query(route, query, LEASE, timeout)
             if info is None:
                 return None
@@ -236,9 +241,12 @@ class LeaseMethods(KeyValue):
         table = await self._caller.table("leases", timeout)
         found: dict[int, list[LeaseInfo]] = {}
         for group in table.groups:
-            more, query = True, Query()
-            query.leases.after, count = as_int64(after, "after"), 0
-            while more and not 0 < as_whole(limit, "limit") <= count:
+            query = Query()
+            query.leases.after = as_int64(after, "after")
+            limit = as_whole(limit, "limit")
+            count = 0
+            more = True
+            while more and (limit == 0 or count < limit):
                 route = self._caller.dispatcher.route(group)
                 page, more = await self._caller.query(route, query, LEASES, timeout)
                 count += len(page)
@@ -247,7 +255,8 @@ class LeaseMethods(KeyValue):
                     query = Query()
                     query.leases.after = info.id
         first = sorted(found.items())[: limit or None]
-        return tuple(one for _, parts in first if (one := _merge_parts(parts)))
+        merged = [_merge_parts(parts) for _, parts in first]
+        return tuple(lease for lease in merged if lease is not None)
 
 
 def _new_id(caller: Caller) -> int:
@@ -255,9 +264,7 @@ def _new_id(caller: Caller) -> int:
 
 
 def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
-    """Combine the `LeaseInfo` that each partition reports for the same lease. The result has all
-    keys and the shortest remaining time. Return None if `parts` is empty.
-    """
+    """Combine the partitions' reports of one lease. Return None if there are none."""
     if not parts:
         return None
     return replace(
@@ -270,7 +277,7 @@ def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
 
 
 class _Broadcast:
-    """Sends lease commands to several Raft groups, with one deadline for all of them."""
+    """Sends lease commands to several groups, with one deadline for all of them."""
 
     def __init__(self, caller: Caller, timeout: Duration | None) -> None:
         self._caller = caller
@@ -284,9 +291,7 @@ class _Broadcast:
     async def send(
         self, command: Submission, decoder: Decoder[T]
     ) -> tuple[dict[int, T], list[BaseException]]:
-        """Send `command` to the Raft group of every partition. Return a dict of the successful
-        results by group, and a list of the exceptions from the other groups.
-        """
+        """Send `command` to every partition. Return the results by group, and the errors."""
         table = await self._caller.table(decoder.arm, self._timeout)
         return await self._send(table.groups, command, decoder, self._timeout)
 
@@ -297,7 +302,9 @@ class _Broadcast:
         caller.dispatcher.pending.check_capacity(len(groups))
         start = caller.start_urgent if decoder is LEASE_KEEP_ALIVE else caller.start_command
         routes = map(caller.dispatcher.route, groups)
-        calls = [start(to, CommandBatch(submissions=[command]), decoder, seconds) for to in routes]
+        calls = [
+            start(route, CommandBatch(submissions=[command]), decoder, seconds) for route in routes
+        ]
         results: dict[int, T] = {}
         errors: list[BaseException] = []
         outcomes = await caller.outcomes(calls)
@@ -310,8 +317,10 @@ class _Broadcast:
 
     async def renew_if_late(self, grant: Submission, groups: Collection[int]) -> None:
         """Restart the TTL if `grant` took much of it, as it can behind a large delete."""
-        seconds, ttl = self.remaining(), grant.lease_grant.ttl_ms / 1000
-        if seconds <= 0 or self._timeout - seconds < ttl / 3:
+        seconds = self.remaining()
+        ttl = grant.lease_grant.ttl_ms / 1000
+        elapsed = self._timeout - seconds
+        if seconds <= 0 or elapsed < ttl / 3:
             return
         renewal = Submission()
         renewal.lease_keep_alive.leases.append(grant.lease_grant.lease)
@@ -319,13 +328,12 @@ class _Broadcast:
             results, _ = await self._send(groups, renewal, LEASE_KEEP_ALIVE, min(seconds, ttl))
             # The copies in fast partitions may have expired while the slowest one was granted.
             expired = [group for group, (ttl_ms,) in results.items() if not ttl_ms]
-            if 0 < len(expired) < len(results) and (seconds := self.remaining()) > 0:
+            seconds = self.remaining()
+            if 0 < len(expired) < len(results) and seconds > 0:
                 await self._send(expired, grant, LEASE_GRANT, seconds)
 
     async def revoke(self, lease: int, groups: Collection[int]) -> bool:
-        """Revoke the lease with the id `lease` in each of `groups`. Return True if it no longer
-        exists in any of them, and False if a request failed or the deadline had already passed.
-        """
+        """Revoke `lease` in `groups`, and return whether all of them confirmed its end."""
         if self.remaining() <= 0:
             return False
         command = Submission()

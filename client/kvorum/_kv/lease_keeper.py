@@ -45,7 +45,8 @@ async def wait_for_key_deletion(
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     query = Query()
-    query.lease.lease, query.lease.limit = lease, 1
+    query.lease.lease = lease
+    query.lease.limit = 1
     pause = DELETION_POLL_SECONDS / 16
     for group in groups:
         while (remaining := deadline - loop.time()) > 0:
@@ -79,26 +80,25 @@ class LeaseKeeper:
         return bool(self._renewals)
 
     def new_id(self) -> int:
-        """Return a random id for a new lease."""
         if self._is_closed:
             # A recipe that lost its lease to `close` must not acquire a new one and leak it.
             raise ClientClosed("the client is closed; create a new one")
         return self.caller.environment.randomness.getrandbits(LEASE_BITS) | MANAGED_LEASE_MIN
 
     def now(self) -> float:
-        """Return the time in seconds on the monotonic clock that measures lease lifetimes. This
-        clock keeps running while the machine is suspended.
-        """
+        """Return the seconds on a monotonic clock that keeps running during a suspend."""
         return self.caller.environment.clock()
 
     async def renew_if_late(self, group: int, lease: int, *, ttl: float, since: float) -> float:
         """Renew `lease` if its grant, sent at `since`, took much of `ttl`, as it can behind a large
         delete. Return the time from which `ttl` counts.
         """
-        caller, now = self.caller, self.now()
+        caller = self.caller
+        now = self.now()
         if now - since < ttl / 2:
             return since
-        batch, route = CommandBatch(), caller.dispatcher.route(group)
+        batch = CommandBatch()
+        route = caller.dispatcher.route(group)
         batch.submissions.add().lease_keep_alive.leases.append(lease)
         timeout = min(ttl, caller.seconds(None))
         try:
@@ -113,8 +113,8 @@ class LeaseKeeper:
     ) -> KeptAliveLease:
         """Start renewing `lease`, whose grant was sent at `since`.
 
-        If it is lost, `ended` is called with the reason; after failed renewals, before the lease
-        can expire in the cluster.
+        If the lease is lost, `ended` is called with the reason. If renewals fail, that happens
+        before the lease can expire in the cluster.
         """
 
         def report(reason: str) -> None:
@@ -143,15 +143,14 @@ class LeaseKeeper:
     def drop(
         self, kept_leases: Iterable[KeptAliveLease]
     ) -> "dict[asyncio.Future[LeaseRevokeResult], KeptAliveLease]":
-        """Stop renewing `kept_leases` and send their revocations. Return the lease of each
-        future.
-        """
+        """Stop renewing `kept_leases` and revoke them. Map each pending response to its lease."""
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
-        return {
-            future: kept_lease
-            for kept_lease in kept
-            if (future := self.revoke(kept_lease.group, kept_lease.lease)) is not None
-        }
+        revoking = {}
+        for kept_lease in kept:
+            future = self.revoke(kept_lease.group, kept_lease.lease)
+            if future is not None:
+                revoking[future] = kept_lease
+        return revoking
 
     def forget(self, kept_lease: KeptAliveLease) -> None:
         """Stop renewing a lease that its holder has already revoked."""
@@ -162,7 +161,8 @@ class LeaseKeeper:
         does not cancel the revocations. Return the groups that are still deleting keys.
         """
         seconds = max(map(self.remaining, kept_leases), default=0.0)
-        if not (revoking := self.drop(kept_leases)):
+        revoking = self.drop(kept_leases)
+        if not revoking:
             return []
         await asyncio.wait(revoking, timeout=seconds)
         deleting = []
@@ -171,7 +171,8 @@ class LeaseKeeper:
                 continue
             error = future.exception()
             if isinstance(error, LeaseNotFound):
-                # A late response proves nothing: the lease may have expired after its last use.
+                # Another client revoked the lease, unless the response is so late that the lease
+                # may have expired after its last use.
                 kept_lease.was_missing = self.now() < kept_lease.expires_at
             elif error is None and future.result().ending:
                 deleting.append(kept_lease.group)
@@ -192,9 +193,7 @@ class LeaseKeeper:
         return future
 
     def close(self) -> None:
-        """Revoke all leases that this client renews. Report each one as lost to the lock or other
-        object that uses it.
-        """
+        """Revoke all leases, and report them as lost to their holders."""
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -222,9 +221,7 @@ class LeaseKeeper:
             self.revoke(group, lease)
 
     def _set_timer(self) -> None:
-        """Set the event loop timer that triggers the next renewal or expiry check. All leases of
-        the client share this timer. It is harmless if the timer fires early.
-        """
+        """Set the shared timer for the next renewal or expiry check. Firing early is harmless."""
         wake_at = self._renewals.wake_at
         if self._timer is not None:
             if self._timer_at <= wake_at:
@@ -253,9 +250,7 @@ class LeaseKeeper:
         self._set_timer()
 
     def _renew(self, group: int, due: list[KeptAliveLease], now: float) -> None:
-        """Send one request that renews several leases in the Raft group `group`. `due` is the list
-        of leases. Even overloaded nodes accept this request, so that locks are not lost.
-        """
+        """Renew `due` in one urgent request, which even an overloaded node accepts."""
         batch = CommandBatch()
         batch.submissions.add().lease_keep_alive.leases.extend(
             kept_lease.lease for kept_lease in due

@@ -126,7 +126,8 @@ class ReadMethods(ClientBase):
         """
         warn_if_string(keys, "keys")
         names = list(dict.fromkeys(map(as_key, keys)))
-        template, stale = Query(), max_staleness is not None
+        template = Query()
+        stale = max_staleness is not None
         if max_staleness is not None:
             allow_staleness(template, max_staleness)
         table = await self._caller.table("get", timeout)
@@ -202,20 +203,24 @@ class ReadMethods(ClientBase):
             key, range_end, matches = glob_of(match, key, range_end)
         query = Query()
         query.range.key, query.range.range_end = key, range_end
-        query.range.limit = min(page_size if matches else limit or page_size, page_size, UINT32_MAX)
-        query.range.reverse, query.range.keys_only = reverse, keys_only
+        # The client applies the pattern, so the nodes cannot know when `limit` is reached.
+        read_limit = 0 if matches else limit
+        query.range.limit = min(read_limit or page_size, page_size, UINT32_MAX)
+        query.range.reverse = reverse
+        query.range.keys_only = keys_only
         point = as_point(revision, "revision")
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
 
         async def pages() -> AsyncIterator[Iterable[Item]]:
             timeline = await Timeline.of(self._caller, key, range_end, timeout, "scan")
-            revisions, left = await timeline.at(point), limit or None
-            found = scan_groups(self._caller, query, revisions, 0 if matches else limit, timeout)
-            async for page in found:
+            revisions = await timeline.at(point)
+            left = limit or None
+            async for page in scan_groups(self._caller, query, revisions, read_limit, timeout):
                 if matches:
                     page[:] = [item for item in page if matches(item.key)][:left]
-                    left = left and left - len(page)
+                    if left is not None:
+                        left -= len(page)
                 yield page
                 if left == 0:
                     return
@@ -258,7 +263,8 @@ class ReadMethods(ClientBase):
         """
         key, range_end = range_of(start, end, prefix)
         query = Query()
-        query.range.key, query.range.range_end, query.range.count_only = key, range_end, True
+        query.range.key, query.range.range_end = key, range_end
+        query.range.count_only = True
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
         table = await self._caller.table("count", timeout)
@@ -338,7 +344,7 @@ class ReadMethods(ClientBase):
         """
         if key is None:
             first, range_end = range_of(start, end, prefix)
-        elif start is end is prefix is None:
+        elif start is None and end is None and prefix is None:
             first, range_end = as_key(key), b""
         else:
             raise InvalidRequest("give either a key or a range, not both")
@@ -372,17 +378,19 @@ async def scan_groups(
     query = _scan.with_short_pages(query)
     first_pages = await caller.finish_all([start(group, query) for group in revisions])
     pages = _scan.pages(read_page, list(revisions), query, limit, first_pages)
-    del first_pages  # or they would stay in memory until the scan ends
+    del first_pages  # otherwise they would stay in memory until the scan ends
     async for page in pages:
         yield page
 
 
 def allow_staleness(query: Query, max_staleness: Duration) -> None:
-    query.consistency, query.staleness_ms_max = Query.STALE, as_staleness_ms(max_staleness)
+    query.consistency = Query.STALE
+    query.staleness_ms_max = as_staleness_ms(max_staleness)
 
 
 def as_staleness_ms(max_staleness: Duration) -> int:
     seconds = as_seconds(max_staleness)
     if not 0 <= seconds * 1000 <= STALENESS_MS_MAX:
         raise InvalidRequest(f"max_staleness is {seconds} s; it must be between 0 and 1,000,000")
-    return max(1, round(seconds * 1000)) if seconds else 0  # 0 means no limit
+    # 0 means no limit, so a positive bound must not be rounded to 0.
+    return max(1, round(seconds * 1000)) if seconds else 0

@@ -10,7 +10,8 @@ from kvorum._errors import InvalidRequest
 
 
 class ReentryCheck:
-    """Raises `InvalidRequest` if an object is entered with `async with` while it is already in use.
+    """Raises `InvalidRequest` if an object is entered while it is in use.
+
     The object runs its `__aenter__` code inside `with check:`, and calls `check.leave()` on exit.
 
     >>> check = ReentryCheck("this Job object is already in use")
@@ -39,10 +40,7 @@ class ReentryCheck:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._is_taken = error is None
+        self._is_taken = error is None  # if entering fails, `leave` is never called
 
     def leave(self) -> None:
-        """Record that the `async with` block of a lock, lease or similar object has exited, so that
-        the object can be used in another `async with` statement.
-        """
         self._is_taken = False

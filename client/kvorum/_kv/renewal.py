@@ -15,19 +15,15 @@ from collections.abc import Callable, Iterable
 
 RENEWALS_PER_TTL = 3
 EARLY_SHARE = 0.5
-"""How early a lease may be renewed, as a fraction of its renewal interval. Early renewal lets
-several leases share one request.
-"""
+"""How early a lease may be renewed, as a fraction of its renewal interval."""
 RETRY_SHARE = 0.02
 """The delay after a failed renewal, as a fraction of the TTL."""
 
 
 class KeptAliveLease:
-    """The renewal state of a lease that the client keeps alive. Times are in seconds.
+    """The renewal state of one lease in one group. Times are in seconds.
 
-    `lease` is the lease id, and `group` is the Raft group that granted the lease. The callback
-    `ended` is called once, with the reason, if the lease is lost while the client is still renewing
-    it.
+    `ended` is called once, with the reason, if the lease is lost while the client is renewing it.
     """
 
     __slots__ = (
@@ -61,29 +57,20 @@ class KeptAliveLease:
         self.renewed(since)
 
     def renewed(self, since: float) -> None:
-        """Extend the lease's local expiry time after a successful grant or renewal. `since` is the
-        time at which that request was sent.
-        """
+        """Record a successful grant or renewal whose request was sent at `since`."""
         if since + self.ttl > self.expires_at:
             self.expires_at = since + self.ttl
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
     def overdue(self, now: float) -> str | None:
-        """Return an error message if this lease's TTL has passed without a renewal. Otherwise
-        return None.
-
-        The result is also None if the client has stopped renewing the lease.
-        """
+        """Return the reason for the loss if the lease is still kept but its TTL has passed."""
         if not self.is_kept or (now < self.expires_at and not self.is_overdue):
             return None
         self.is_overdue = True
         return f"it could not be renewed within its ttl of {self.ttl:g} s"
 
     def is_due(self, now: float) -> bool:
-        """Return whether the lease should be renewed now.
-
-        Renewal may be slightly early, so that several leases can share one request.
-        """
+        """Return whether the lease may join a renewal request now."""
         slack = EARLY_SHARE * self.ttl / RENEWALS_PER_TTL
         return not self.is_renewing and self.renew_at - slack <= now
 
@@ -110,7 +97,6 @@ class Renewals:
         return len(self._kept)
 
     def keep(self, kept_lease: KeptAliveLease) -> None:
-        """Start renewing a lease."""
         assert not kept_lease.is_kept, "a lease is kept once"
         kept_lease.is_kept = True
         self._kept[kept_lease] = None
@@ -142,9 +128,7 @@ class Renewals:
     def answered(
         self, requested: Iterable[KeptAliveLease], ttls_ms: Iterable[int], sent_at: float
     ) -> None:
-        """Apply the cluster's response to a lease renewal request. `ttls_ms` has one TTL for each
-        lease in the request. A TTL of 0 means that the lease has expired or was revoked.
-        """
+        """Apply the response to a renewal. A TTL of 0 means that the lease has ended."""
         for kept_lease, ttl_ms in zip(requested, ttls_ms, strict=True):
             kept_lease.is_renewing = False
             if not ttl_ms:
@@ -154,7 +138,7 @@ class Renewals:
         self._plan()
 
     def failed(self, requested: Iterable[KeptAliveLease], now: float) -> None:
-        """Schedule another renewal attempt for each lease whose renewal request has failed."""
+        """Schedule a retry of a failed renewal."""
         for kept_lease in requested:
             kept_lease.is_renewing = False
             kept_lease.renew_at = now + RETRY_SHARE * kept_lease.ttl
@@ -172,6 +156,7 @@ class Renewals:
             kept_lease.ended(reason)
 
     def _plan(self) -> None:
+        """Recompute `wake_at`."""
         times = (
             kept_lease.expires_at
             if kept_lease.is_renewing

@@ -1,4 +1,8 @@
-"""Find the revisions at a wall-clock time, and list past changes. From feature level 6."""
+"""Find the revisions at a wall-clock time, and list past changes.
+
+From feature level 6 on, a leader dates each revision with its own clock. Earlier revisions are
+undated. A revision is misdated if its time contradicts the times of the others.
+"""
 
 import asyncio
 import time
@@ -106,33 +110,42 @@ class Timeline:
         if isinstance(point, RelativeTime):
             await self._check_own_clock(point)
         results = await self.resolve(to_microseconds(point))
-        # Undated revisions precede all dated ones, also those of other groups.
-        is_dated = any(one.revision for one in results.values())
-        is_dated |= to_microseconds(point) == _last_undated_us(results.values())
-        found = {g: one.revision or is_dated * one.undated_revision for g, one in results.items()}
-        if not all(found.values()):
-            raise _too_old(point, list(results.values()))
+        # Undated revisions precede all dated ones, also those of other groups. If `point` is known
+        # to follow them, a group without a dated write until then is at its last undated revision.
+        follows_undated = any(result.revision for result in results.values())
+        if to_microseconds(point) == _last_undated_us(results.values()):
+            follows_undated = True
+        found = {}
+        for group, result in results.items():
+            if result.revision:
+                found[group] = result.revision
+            elif follows_undated and result.undated_revision:
+                found[group] = result.undated_revision
+            else:
+                raise _too_old(point, list(results.values()))
         return found
 
     async def restore_point(self) -> int | datetime:
         """Return a point after all earlier writes and before all later ones."""
         if len(self.groups) == 1:
             return (await self.now())[self.groups[0]]
-        clocks = [one.now_us for one in (await self.query_time(0)).values()]
-        # The slowest leader must date later writes after the result.
+        clocks = [result.now_us for result in (await self.query_time(0)).values()]
+        # Wait until the slowest clock has passed the result, so that later writes get later times.
         await asyncio.sleep((max(clocks) - min(clocks) + 1) / 1e6)
         return from_microseconds(max(clocks))
 
     async def compacted_revision(self, group: int) -> int:
         """Return the last revision of `group` whose changes are no longer listed, or 0."""
-        query, route = Query(), self.caller.dispatcher.route(group)
+        query = Query()
+        route = self.caller.dispatcher.route(group)
         query.history.key, query.history.range_end = self.key, self.range_end
         query.history.after_revision = INT64_MAX
         return (await self.caller.query(route, query, HISTORY, self.timeout)).compacted_revision
 
     async def _check_own_clock(self, point: RelativeTime) -> None:
+        """Reject an age such as "10m ago" if this machine's clock disagrees with the leader's."""
         sent_us = time.time_ns() // 1000
-        leader_us = max(one.now_us for one in (await self.query_time(0)).values())
+        leader_us = max(result.now_us for result in (await self.query_time(0)).values())
         now_us = time.time_ns() // 1000
         if not sent_us - CLOCK_SKEW_US_MAX <= leader_us <= now_us + CLOCK_SKEW_US_MAX:
             raise InvalidRequest(
@@ -144,7 +157,7 @@ class Timeline:
     async def resolve(self, time_us: int) -> dict[int, TimeResult]:
         """Query each group for `time_us`. Fail if a misdated write makes the range uncertain."""
         results = await self.query_time(time_us)
-        now_us = max(one.now_us for one in results.values())
+        now_us = max(result.now_us for result in results.values())
         if time_us > now_us + CLOCK_SKEW_US_MAX:
             raise FutureRevision(
                 f"{_text(time_us)} is in the future: the cluster's clock shows {_text(now_us)}; "
@@ -153,28 +166,38 @@ class Timeline:
         for group, result in results.items():
             if not result.misdated_revision:
                 continue
-            after, until = result.earliest_revision, result.latest_revision
+            # The revision at that time lies within these bounds. If the range did not change
+            # between them, all candidates show the same state.
+            after = result.earliest_revision
+            until = result.latest_revision
             changes = self.changes(group, after=after, until=until, limit=1, keys_only=True)
-            if not after or [one async for one in changes]:
+            if not after or [change async for change in changes]:
                 remedy = "a revision or another time" if len(results) == 1 else "another time"
                 raise InvalidRequest(
                     f"the state at {_text(time_us)} is uncertain, because a wrong clock dated "
                     f"revision {result.misdated_revision} of partition {group}; choose {remedy} "
                     "from the history, or select fewer keys"
                 )
-            result.revision, result.misdated_revision = until, 0
+            result.revision = until
+            result.misdated_revision = 0
         return results
 
     async def query_time(self, time_us: int) -> dict[int, TimeResult]:
         """Return each group's response for `time_us`. Fail if the leaders' clocks disagree."""
         self.require("reading at a time")
-        query, caller, clock = Query(), self.caller, asyncio.get_running_loop().time
-        query.time.key, query.time.range_end, query.time.time_us = self.key, self.range_end, time_us
-        routes, sent = map(caller.dispatcher.route, self.groups), clock()
+        query = Query()
+        caller = self.caller
+        clock = asyncio.get_running_loop().time
+        query.time.key, query.time.range_end = self.key, self.range_end
+        query.time.time_us = time_us
+        routes = map(caller.dispatcher.route, self.groups)
+        sent = clock()
         calls = [caller.start_query(route, query, TIME, self.timeout) for route in routes]
         results = dict(zip(self.groups, await caller.finish_all(calls), strict=True))
-        clocks = [(one.now_us, group) for group, one in results.items()]
-        (slow_us, slow), (fast_us, fast) = min(clocks), max(clocks)
+        clocks = [(result.now_us, group) for group, result in results.items()]
+        (slow_us, slow) = min(clocks)
+        (fast_us, fast) = max(clocks)
+        # The leaders read their clocks at different moments of the round trip.
         if fast_us - slow_us > CLOCK_SKEW_US_MAX + (clock() - sent) * 1e6:
             raise InvalidRequest(
                 f"the clock of the leader of partition {slow} shows {_text(slow_us)}, but that of "
@@ -199,27 +222,37 @@ class Timeline:
         With the revision `after`, yield all later changes or raise `Compacted`, unless
         `allow_compacted`. The revision `until` is an inclusive upper bound, unless it is 0.
         """
-        query, count = Query(), 0
-        request, route = query.history, self.caller.dispatcher.route(group)
-        request.key, request.range_end, request.after_revision = self.key, self.range_end, after
-        request.keys_only, request.transactions_only = keys_only, transactions_only
+        query = Query()
+        count = 0
+        request = query.history
+        route = self.caller.dispatcher.route(group)
+        request.key, request.range_end = self.key, self.range_end
+        request.after_revision = after
+        request.keys_only = keys_only
+        request.transactions_only = transactions_only
         request.started_until_us = started_until_us
-        request.until_revision, request.limit = until, limit
+        request.until_revision = until
+        request.limit = limit
         while True:
             page = await self.caller.query(route, query, HISTORY, self.timeout)
             if 0 < after < page.compacted_revision and not allow_compacted:
                 raise Compacted(
                     f"revision {after} was compacted while it was read", page.compacted_revision
                 )
-            # Nodes before release 0.5 ignore the bound. Full pages skip their surplus faster.
-            wanted = [one for one in page.changes if not 0 < until < one.item.mod_revision]
+            # Nodes before release 0.5 ignore `until`, so it is also applied here.
+            wanted = [
+                change for change in page.changes if not until or change.item.mod_revision <= until
+            ]
             for change in wanted[: limit - count if limit else None]:
                 yield change
             count += len(wanted)
             if not page.cursor or 0 < limit <= count:
                 return
             request.cursor = page.cursor
-            request.limit = limit - count if limit and len(wanted) == len(page.changes) else 0
+            if limit and len(wanted) == len(page.changes):
+                request.limit = limit - count
+            else:
+                request.limit = 0  # full pages skip the changes after `until` faster
 
 
 def _text(time_us: int) -> str:
@@ -228,11 +261,15 @@ def _text(time_us: int) -> str:
 
 def _last_undated_us(results: Iterable[TimeResult]) -> int | None:
     """Return the instant before the first dated write, which follows all undated ones."""
-    return min((one.oldest_us - 1 for one in results if one.oldest_us), default=None)
+    return min((result.oldest_us - 1 for result in results if result.oldest_us), default=None)
 
 
 def _too_old(moment: datetime, results: Sequence[TimeResult]) -> Compacted:
-    compacted = [one.oldest_us for one in results if not one.revision and not one.undated_revision]
+    compacted = [
+        result.oldest_us
+        for result in results
+        if not result.revision and not result.undated_revision
+    ]
     oldest_us = max(compacted, default=0) or _last_undated_us(results)
     oldest = f"is {_text(oldest_us)}" if oldest_us else "will be that of the next write"
     return Compacted(

@@ -32,9 +32,7 @@ from kvorum_proto.levels import TXN_QUERY_LEVEL
 from kvorum_proto.wire.txns import is_read_only
 
 TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
-"""The names of the server limits that apply to `kv.txn()` but not to `kv.transaction()`. If a txn
-exceeds one of these limits, the error message suggests `kv.transaction()`.
-"""
+"""The server limits that apply to `kv.txn()` but not to `kv.transaction()`."""
 
 
 class TxnMethods(ClientBase):
@@ -84,7 +82,8 @@ class TxnMethods(ClientBase):
             assert result.results[1] == 1
         """
         txn = Txn(when=tuple(when), then=tuple(then), otherwise=tuple(otherwise))
-        batch, fences = CommandBatch(), fences_of(holding)
+        batch = CommandBatch()
+        fences = fences_of(holding)
         sent = batch.submissions.add().txn
         sent.SetInParent()
         write_txn(sent, txn)
@@ -103,7 +102,7 @@ class TxnMethods(ClientBase):
         except LimitExceeded as error:
             if error._rule not in TXN_ONLY_LIMITS:
                 raise
-            is_counted = fences and error._rule == "transaction_operations_max"
+            is_counted = bool(fences) and error._rule == "transaction_operations_max"
             note = ", and each lock in holding can count as an operation" if is_counted else ""
             raise LimitExceeded(
                 f"{error}{note}; for a txn of this size, use kv.transaction() instead of kv.txn()"

@@ -9,8 +9,8 @@ The response to a txn has a size limit, which can truncate three kinds of reads:
 This module repeats truncated gets and counts, at the revision that the txn saw. It leaves scans
 unchanged, because the application can continue them.
 
-Gets are truncated only in older clusters, whose feature level (the protocol version that all nodes
-support) is below 5. Newer clusters reject a txn whose get does not fit into the response.
+Gets are truncated only below feature level 5. From that level on, a node rejects a txn whose get
+does not fit into the response.
 """
 
 import asyncio
@@ -31,9 +31,7 @@ _RANGE: Decoder[wire.RangeResult] = Decoder("range", lambda result: result.range
 
 
 class _Write(NamedTuple):
-    """A key or key range that one operation of a txn modified. `position` is the index of that
-    operation among all operations that the txn executed.
-    """
+    """A key or range that a txn modified. `position` counts the executed operations."""
 
     position: int
     key: bytes
@@ -41,12 +39,7 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """A range read inside a txn for which the node returned an incomplete result.
-
-    Attributes:
-        query: The request that fetches the full result, at the revision that the txn saw.
-        result: The incomplete result, which the response to `query` overwrites.
-    """
+    """A truncated `result`, and the `query` whose response replaces it."""
 
     query: wire.Query
     result: wire.RangeResult
@@ -61,19 +54,10 @@ async def complete_reads(
     deadline: float,
     bytes_max: int | None = None,
 ) -> None:
-    """Fetch the results that are missing from a txn's response, by sending extra read requests.
+    """Repeat the truncated gets and counts of `txn`, and store their results in `response`.
 
-    When a response reaches its size limit, the node may omit the value of a get or stop counting
-    the keys in a range. This function repeats those reads at the revision that the txn saw. If a
-    count cannot be repeated, its result stays marked as truncated and no error is raised.
-
-    Args:
-        caller: The object that sends the client's requests.
-        route: The route to the partition that applied `txn`.
-        txn: The request.
-        response: The response to `txn`; it is modified in place.
-        deadline: The event loop time by which the reads must finish.
-        bytes_max: The maximum size of the completed response.
+    `deadline` is a time of the event loop, and `bytes_max` limits the completed response. A count
+    that cannot be repeated stays marked as truncated, without an error.
 
     Raises:
         UnknownOutcome: A missing value could not be fetched, and the txn changed a key.
@@ -87,10 +71,14 @@ async def complete_reads(
     gets: list[_Read] = []
     counts: list[_Read] = []
     for position, read, result in truncated:
-        if revision := read.revision or _revision_seen(read, position, writes, response.revision):
+        revision = read.revision or _revision_seen(read, position, writes, response.revision)
+        if revision:
             query = wire.Query(range=read)
             query.range.revision = revision
-            (counts if read.range_end else gets).append(_Read(query, result))
+            if read.range_end:
+                counts.append(_Read(query, result))
+            else:
+                gets.append(_Read(query, result))
         elif not read.range_end:
             raise UnknownOutcome(
                 f"txn was applied at revision {response.revision}, so do not retry it, but the "
@@ -121,9 +109,7 @@ async def complete_reads(
 
 
 def has_truncated_reads(txn: wire.Txn, response: wire.TxnResult) -> bool:
-    """Return whether `response`, the result of `txn`, contains a get or count that the node
-    truncated. Such reads must be repeated to get their full results.
-    """
+    """Return whether `complete_reads` has anything to repeat."""
     return any(_truncated(list(_executed(txn, response))))
 
 
@@ -138,9 +124,7 @@ async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline
 def _executed(
     txn: wire.Txn, response: wire.TxnResult
 ) -> Iterator[tuple[wire.Operation, wire.Result]]:
-    """Yield `(operation, result)` for each operation that `txn` executed, in order. Nested txns are
-    replaced by the operations that they executed.
-    """
+    """Yield each executed operation with its result, in order, and flatten nested txns."""
     branch = txn.success if response.succeeded else txn.failure
     for operation, result in zip(branch, response.results, strict=False):
         if operation.HasField("txn"):
@@ -152,10 +136,7 @@ def _executed(
 def _truncated(
     steps: Sequence[tuple[wire.Operation, wire.Result]],
 ) -> Iterator[tuple[int, wire.Range, wire.RangeResult]]:
-    """Find the gets and counts in a txn whose results the node truncated, and yield
-    `(index, request, result)` for each. `steps` lists the txn's executed operations with their
-    results.
-    """
+    """Yield the position, the request and the result of each truncated get or count."""
     for position, (operation, result) in enumerate(steps):
         if result.range.next_key and (operation.range.count_only or not operation.range.range_end):
             yield position, operation.range, result.range
@@ -177,10 +158,9 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 def _revision_seen(
     read: wire.Range, position: int, writes: Sequence[_Write], txn_revision: int
 ) -> int:
-    """Return the revision at which to repeat `read`, an operation of a txn, to get the same data.
+    """Return the revision that has the data that `read` saw at `position` in its txn.
 
-    `position` is the index of `read` in the txn, and `writes` are the txn's changes. The result
-    depends on when the txn wrote the keys that `read` covers:
+    The result depends on when the txn wrote the keys that `read` covers:
 
     - never, or only before `read`: `txn_revision`, the revision in the txn's response;
     - only after `read`: `txn_revision - 1`;

@@ -37,16 +37,14 @@ from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchedFrame
 
 Places: TypeAlias = Mapping[int, int] | Mapping[str, int]
-"""The position from which a watch resumes: a map from each Raft group's number to the first
-revision to deliver. The numbers may be strings, so that a position saved as JSON is accepted.
+"""The first revision to deliver, by group. The groups are strings after a round trip through JSON.
 """
 
 NOTHING_WRITTEN = 1
 """The revision of a group before its first write."""
 PAGE_ITEMS_MAX = 1000
 EVENTS_MAX = 1000
-"""The maximum number of events that a blocking watch fetches from the background thread at a time.
-"""
+"""The most events that a blocking watch fetches from the event loop's thread at a time."""
 
 SILENCE_SECONDS = 1.0
 """The time without events after which a watch asks the leader whether its serving node lags behind.
@@ -87,15 +85,13 @@ class Watch:
         self._from_revision = from_revision
         self._timeout = timeout
         self._start_task: asyncio.Future[dict[int, int]] | None = None
-        """The task that determines the revision at which this watch starts in each Raft group. It
-        keeps running if the caller is cancelled, so that cancellation cannot change those
-        revisions.
+        """Finds the start revisions. It survives a cancelled caller, so that cancellation cannot
+        change them.
         """
         self._start_revisions: dict[int, int] = {}
-        """Maps each Raft group to the revision at which this watch started in that group."""
         self.checks_silence = False
-        """Whether a recipe waits for this watch. It then leaves a lagging node, and prefers the
-        leader during frequent waits.
+        """Whether a recipe waits for this watch. The watch then moves away from a lagging node, and
+        prefers the leader if the recipe waits often.
         """
         self._staleness_ms_max: int | None = None
         """If set, any replica within this bound may supply the start revision and its items."""
@@ -142,9 +138,7 @@ class Watch:
                 )
 
     async def _begin(self) -> tuple[Reader, Pump[WatchedFrame]]:
-        """Start this watch if it has not started yet. Return `(reader, pump)`: `reader` buffers the
-        watch's events, and `pump` sends and receives its messages.
-        """
+        """Start the watch if necessary. Return its event buffer and the pump of its stream."""
         self._connections.check_process()
         if self._reader is None:
             if self._start_task is None or self._start_task.cancelled():
@@ -154,8 +148,9 @@ class Watch:
             await asyncio.wait((start_task,))
             self._start_task = None
             start_revisions = start_task.result()
-            pump = self._pump = self._connections.watch_pump()
-            if self._reader is None:
+            pump = self._connections.watch_pump()
+            self._pump = pump
+            if self._reader is None:  # another task may have started the watch during the wait
                 self._start_revisions = start_revisions
                 self._reader = self._caller.begin_watch(
                     [self._create(group, revision) for group, revision in start_revisions.items()],
@@ -173,15 +168,14 @@ class Watch:
         return self._reader, self._pump
 
     async def _revisions(self, timeout: Duration | None) -> dict[int, int]:
-        """Return the latest revision of each Raft group that stores keys of this watch, as a dict
-        by group number. The revisions include all acknowledged writes to those keys.
-        """
+        """Return the revision of each watched group, including all acknowledged writes."""
         key, range_end = self._wanted.key, self._wanted.range_end
         return await self._caller.revisions(tuple(self.places), key, range_end, timeout)
 
     async def _find_start_revisions(self) -> dict[int, int]:
         table = await self._caller.table("watch", self._timeout)
-        wanted, given = self._wanted, self._from_revision
+        wanted = self._wanted
+        given = self._from_revision
         groups: tuple[int, ...] = (table.group_of(wanted.key),)
         if wanted.range_end:
             groups = table.groups_of_range(wanted.key, wanted.range_end)
@@ -207,7 +201,8 @@ class Watch:
     def _create(self, group: int, revision: int) -> WatchCreate:
         create = WatchCreate()
         create.CopyFrom(self._wanted)
-        create.group, create.from_revision = group, revision
+        create.group = group
+        create.from_revision = revision
         return create
 
     # --- Reading ---
@@ -222,8 +217,7 @@ class Watch:
         return event
 
     async def next(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next change (put or delete) that this watch reports, or None if there is none
-        within `timeout` seconds.
+        """Return the next event, or None if none arrives in time.
 
         Args:
             timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
@@ -255,8 +249,8 @@ class Watch:
             async with asyncio.timeout(None if timeout is None else as_seconds(timeout)):
                 if not await self._take(count):
                     raise ClientClosed("the watch is closed; create a new one")
-        except TimeoutError as late:
-            if isinstance(late, KvorumError):
+        except TimeoutError as error:
+            if isinstance(error, KvorumError):  # `DeadlineExceeded` is also a `TimeoutError`
                 raise
             return False
         return True
@@ -277,7 +271,7 @@ class Watch:
         while True:
             was_slow = reader.is_slow
             if watches.take(reader, count):
-                if was_slow and not reader.is_slow:
+                if was_slow and not reader.is_slow:  # the buffer has space for more events again
                     pump.flush_soon()
                 return True
             if reader.error is not None:
@@ -289,7 +283,8 @@ class Watch:
                 raise RuntimeError(
                     "another task is already reading this watch; create one for each task"
                 )
-            reader.wanted = wanted = pump.loop.create_future()
+            wanted = pump.loop.create_future()
+            reader.wanted = wanted
             try:
                 while self.checks_silence and not await self._wait_or_check(wanted):
                     pass
@@ -302,7 +297,8 @@ class Watch:
         serving nodes lag behind their leaders.
         """
         pause = SILENCE_SECONDS * (0.5 + self._caller.environment.randomness.random())
-        if not (await asyncio.wait((wanted,), timeout=pause))[0]:
+        done, _ = await asyncio.wait((wanted,), timeout=pause)
+        if not done:
             checking = asyncio.ensure_future(self._check())
             try:
                 await asyncio.wait((wanted, checking), return_when=asyncio.FIRST_COMPLETED)
@@ -312,9 +308,7 @@ class Watch:
         return wanted.done()
 
     async def _check(self) -> None:
-        """Check that the nodes that serve this watch have reached the leaders' current revisions.
-        If a node is still behind after several checks, move its part of the watch to another node.
-        """
+        """Move the watch away from each node that stays behind its leader's revision."""
         reader, pump = await self._begin()
         with contextlib.suppress(Unavailable, DeadlineExceeded):
             revisions = await self._revisions(self._timeout)
@@ -362,11 +356,7 @@ class Watch:
             yield [put_of(item) for item in page]
 
     def _items_before(self, start_revisions: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
-        """Iterate, page by page, over the items that the watched range contained at the revision
-        before the watch's start revision.
-
-        `start_revisions` maps the id of each Raft group to the start revision in that group.
-        """
+        """Iterate over the pages of the watched range as it was just before `start_revisions`."""
 
         async def read_page(group: int, page: Query) -> ScanResult:
             revision = start_revisions[group] - 1
@@ -387,8 +377,7 @@ class Watch:
 
     @property
     def places(self) -> dict[int, int]:
-        """The position of this watch, for resuming it later: a dict from the number of each watched
-        Raft group to the revision at which to continue.
+        """The position of this watch: the revision at which to resume, by partition number.
 
         Pass it as `from_revision` to a new watch; it survives a round trip through JSON. The new
         watch misses nothing, including the event that was just delivered. It may repeat the events
@@ -399,8 +388,7 @@ class Watch:
         return self._connections.watches.places(self._reader)
 
     async def request_progress(self) -> None:
-        """Update this watch's resume position (the `places` property) now. Each node that serves
-        the watch is asked for the revision up to which it has sent events.
+        """Update `places` now, by asking each serving node how far it has sent events.
 
         Otherwise the position of an idle watch advances only with the nodes' periodic progress
         notifications. This returns when each node has responded or its connection has ended.
@@ -455,8 +443,7 @@ class BlockingWatch(BlockingContext[Watch]):
         return event
 
     def next(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next change (put or delete) that this watch reports, or None if there is none
-        within `timeout` seconds.
+        """Return the next event, or None if none arrives in time.
 
         Args:
             timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
@@ -482,10 +469,7 @@ class BlockingWatch(BlockingContext[Watch]):
 
 
 def _as_places(given: Any) -> dict[int, int]:
-    """Convert a saved watch position to a dict from Raft group number to revision. The position is
-    an earlier value of `Watch.places`, as a mapping or a list of pairs. It may have been loaded
-    from JSON.
-    """
+    """Convert a saved `Watch.places`, which may be a list of pairs or come from JSON."""
     try:
         return {int(group): index(revision) for group, revision in dict(given).items()}
     except (TypeError, ValueError):
@@ -509,7 +493,6 @@ def put_of(item: Item) -> Event:
 
 
 def _end(watches: WatchRegistry, reader: Reader, pump: Pump[WatchedFrame]) -> None:
-    """Stop the watch whose events `reader` buffers, and ask the nodes to cancel it."""
     watches.end(reader)
     if not pump.loop.is_closed():
         pump.flush_soon()

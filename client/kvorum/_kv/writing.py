@@ -97,7 +97,8 @@ class WriteMethods(ClientBase):
             assert result.previous.value == b"red"
         """
         self._caller.dispatcher.pending.check_capacity()
-        batch, fences = CommandBatch(), fences_of(holding)
+        batch = CommandBatch()
+        fences = fences_of(holding)
         message = batch.submissions.add().put
         message.key = as_key(key)
         message.value = as_bytes(value, "value")
@@ -169,7 +170,8 @@ class WriteMethods(ClientBase):
             assert (await kv.delete("color")).deleted
         """
         self._caller.dispatcher.pending.check_capacity()
-        batch, fences = CommandBatch(), fences_of(holding)
+        batch = CommandBatch()
+        fences = fences_of(holding)
         message = batch.submissions.add().delete
         message.key = as_key(key)
         message.previous = previous
@@ -232,28 +234,33 @@ class WriteMethods(ClientBase):
                 "its keys a common hash tag (keys with the same text in braces, such as {a}/1 and "
                 "{a}/2, share a partition), or omit atomic=True"
             )
-        deleted, revision = 0, 0
+        deleted = 0
+        revision = 0
         items: list[Item] = []
         # The id links the steps in the history, so that an undo selects exactly this delete.
         has_id = not atomic and self._caller.dispatcher.directory.level >= RANGE_DELETE_IDS_LEVEL
-        identity = self._caller.environment.randomness.getrandbits(64) if has_id else 0
+        delete_id = self._caller.environment.randomness.getrandbits(64) if has_id else 0
+        # Each step deletes a part of the range in every group that still has a position.
         while positions:
             calls = []
             for group, position in positions.items():
                 batch = CommandBatch()
                 message = batch.submissions.add().delete_range
                 message.key, message.range_end = position, range_end
-                message.previous, message.atomic, message.id = previous, atomic, identity
+                message.previous = previous
+                message.atomic = atomic
+                message.id = delete_id
                 route = self._caller.dispatcher.route(group)
                 calls.append(self._caller.start_command(route, batch, DELETE_RANGE, timeout))
             responses = await self._caller.finish_all(calls, has_written=deleted > 0)
-            for answer in responses:
-                deleted, revision = deleted + answer.deleted, answer.revision
-                items += map(item_of, answer.previous)
+            for response in responses:
+                deleted += response.deleted
+                revision = response.revision
+                items += map(item_of, response.previous)
             positions = {
-                group: answer.next_key
-                for group, answer in zip(positions, responses, strict=True)
-                if answer.next_key
+                group: response.next_key
+                for group, response in zip(positions, responses, strict=True)
+                if response.next_key
             }
         items.sort(key=lambda item: item.key)
         return DeleteRangeResult(0 if is_spread else revision, deleted, tuple(items))
@@ -300,7 +307,8 @@ class WriteMethods(ClientBase):
             except Conflict as conflict:
                 assert conflict.current.value == b"2"
         """
-        name, fences = as_key(key), fences_of(holding)
+        name = as_key(key)
+        fences = fences_of(holding)
         if expected is None or isinstance(expected, Item):
             condition = is_unchanged(name, expected)
         else:
@@ -312,7 +320,8 @@ class WriteMethods(ClientBase):
             raise InvalidRequest("give only one of keep_ttl, lease and ttl")
         put.ignore_lease = bool(keep_ttl) and expected is not None
         if lease is not None:
-            await grant_in((await self._caller.table("txn", timeout)).group_of(name), lease)
+            table = await self._caller.table("txn", timeout)
+            await grant_in(table.group_of(name), lease)
         may_have_lease = expected.lease != 0 if isinstance(expected, Item) else expected is not None
         may_warn = may_have_lease and keep_ttl is None and not has_lifetime
         revision, had_lease = await exchange(
@@ -362,13 +371,15 @@ class WriteMethods(ClientBase):
             assert await kv.increment("visits", by=10) == 11
         """
         self._caller.dispatcher.pending.check_capacity()
-        batch, fences = CommandBatch(), fences_of(holding)
+        batch = CommandBatch()
+        fences = fences_of(holding)
         command = batch.submissions.add()
         write_increment(command.increment, Increment(key, by, minimum, maximum))
         name = command.increment.key
         if ttl is not None:
             first = wire.Put(key=name, value=b"%d" % by, ttl_ms=as_ttl_ms(ttl))
-            # If `by` is out of bounds, a plain increment either fails or finds an existing key.
+            # A txn creates an absent key with its TTL, and increments an existing key. If `by` is
+            # out of bounds, the key cannot be created, so a plain increment is enough.
             if (minimum is None or minimum <= by) and (maximum is None or by <= maximum):
                 txn = wire.Txn(
                     compares=[is_unchanged(name, None).message],
@@ -395,9 +406,7 @@ def _write(
 
 
 def is_unchanged(key: bytes, item: Item | None) -> Compare:
-    """Return a txn condition that is true if `key` has not been written since it was read as
-    `item`. If `item` is None, the condition is that the key is absent.
-    """
+    """Return the condition that `key` is still as it was read. An `item` of None means absent."""
     if item is None:
         return Field("version", key) == 0
     return Field("mod_revision", key) == item.mod_revision
@@ -415,17 +424,18 @@ async def exchange(
     """Apply `put` if `condition` holds, or raise `Conflict` with the current item. Return the
     revision and, if `reports_lease`, whether the key had a lease.
     """
-    batch, key = CommandBatch(), put.key
+    batch = CommandBatch()
+    key = put.key
     message = batch.submissions.add().txn
     message.compares.append(condition.message)
     message.success.add().put.CopyFrom(put)
     if reports_lease:  # nested compares are evaluated before any write
         message.success.add().txn.compares.add(key=key, relation=wire.Compare.NOT_EQUAL, lease=0)
     message.failure.add().range.key = key
-    answer = await _write(caller, key, batch, TXN, fences, timeout)
-    if answer.succeeded:
-        return answer.revision, reports_lease and answer.results[1].txn.succeeded
-    found = answer.results[0].range.items
+    response = await _write(caller, key, batch, TXN, fences, timeout)
+    if response.succeeded:
+        return response.revision, reports_lease and response.results[1].txn.succeeded
+    found = response.results[0].range.items
     current = item_of(found[0]) if found else None
     state = "is absent" if current is None else f"is at revision {current.mod_revision}"
     raise Conflict(
