@@ -13,8 +13,9 @@ from kvorum_proto.levels import ARCHIVE_REPORTS_LEVEL
 from kvorum_proto.net.certificate_expiry import describe_remaining
 from kvorum_proto.times import from_microseconds
 
-LAG_INTERVALS_MAX, LAG_GRACE_SECONDS = 3, 60
-"""The tolerated lag. The alert KvorumArchiveLags uses the same sum."""
+LAG_INTERVALS_MAX = 3
+LAG_GRACE_SECONDS = 60
+"""An archive may lag by `LAG_INTERVALS_MAX` intervals plus this time, as in KvorumArchiveLags."""
 GAP_WARNING_SECONDS = 86_400
 """An older gap is only a note, because it cannot be filled. KvorumArchiveGap uses the same age."""
 
@@ -34,10 +35,10 @@ async def record_archive(caller: Caller, report: RecordArchive) -> None:
 def archives_of(cluster: ClusterStatus) -> tuple[ArchiveStatus, ...]:
     """Return the archives according to the newest replica of the catalog."""
     replicas = [
-        (one.applied, node)
+        (status.applied, node)
         for node in cluster.nodes
-        for one in node.groups
-        if one.group == CATALOG_GROUP
+        for status in node.groups
+        if status.group == CATALOG_GROUP
     ]
     if not replicas:
         return ()
@@ -56,9 +57,11 @@ def archive_problems(cluster: ClusterStatus) -> Iterator[Problem]:
 
 
 def _problems(archive: ArchiveStatus, now: float) -> Iterator[Problem]:
-    subject, argument = "the continuous backup", ""
+    subject = "the continuous backup"
+    argument = ""
     if archive.location:
-        subject, argument = f"{subject} to {archive.location}", f" {shlex.quote(archive.location)}"
+        subject += f" to {archive.location}"
+        argument = f" {shlex.quote(archive.location)}"
     if archive.lag_seconds > LAG_INTERVALS_MAX * archive.interval_seconds + LAG_GRACE_SECONDS:
         yield Problem(
             "warning",
@@ -76,7 +79,8 @@ def _problems(archive: ArchiveStatus, now: float) -> Iterator[Problem]:
             f"check the storage; {inspect}, and {dismiss}",
         )
     if archive.gap_end:
-        start, end = (_time_text(one) for one in (archive.gap_start, archive.gap_end))
+        start = _time_text(archive.gap_start)
+        end = _time_text(archive.gap_end)
         yield Problem(
             "warning" if now - archive.gap_end < GAP_WARNING_SECONDS else "note",
             f"{subject} cannot restore the times from {start} to {end}",

@@ -1,6 +1,6 @@
 """The `backup` method of `AsyncClient`.
 
-The client reads each Raft group's revision linearizably. A node then opens a read-only snapshot of
+The client reads each group's revision linearizably. A node then opens a read-only snapshot of
 the group's data at that revision or a later one, so that no acknowledged write is missing.
 
 With several groups, this happens under a `global_read_lock`. All snapshots therefore show the same
@@ -46,6 +46,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.channel import failure_of, responses
 from kvorum._io.environment import LOGGER
 from kvorum._kv.key_value import KeyValue
+from kvorum._operations import RESERVED, TO_THE_END
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum._types import BackupSummary, ClusterStatus, Duration
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
@@ -71,18 +72,14 @@ class BackupFile(Protocol):
     """The destination of a backup: any object with a binary `write` method."""
 
     def write(self, data: bytes, /) -> object:
-        """Append `data` to the backup file. An implementation must write all of the bytes or raise
-        an exception.
-        """
+        """Append all of `data`, or raise an exception."""
         ...
 
 
 RESTARTS_MAX = 2
 
 PAUSE_SECONDS = 0.05
-"""The seconds to wait before a backup tries again to find its source nodes or to open snapshots on
-them.
-"""
+"""The delay between attempts to find the source nodes or to open snapshots on them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +92,7 @@ class _Opened:
 
 
 async def all_of(parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
-    """Run coroutines concurrently, and return their results in order. If one raises an exception,
-    cancel the others.
-    """
+    """Run `parts` concurrently and return their results. If one fails, cancel the others."""
     tasks = [asyncio.ensure_future(part) for part in parts]
     try:
         return await asyncio.gather(*tasks)
@@ -237,7 +232,7 @@ async def stream_backup(
 
 
 class _Backup:
-    """Holds the state of a running backup, which copies each partition's snapshot to one file."""
+    """One attempt to copy every partition's snapshot to a file."""
 
     def __init__(
         self,
@@ -269,9 +264,7 @@ class _Backup:
         """Whether the copy has begun, and other nodes could serve it."""
 
     async def run(self) -> BackupSummary:
-        """Write a snapshot of every partition to the backup file, then the checksum, and return a
-        summary. Partitions that the caller chose to omit are written as empty.
-        """
+        """Write the whole backup. The partitions in `without` are written as empty."""
         table = await self._caller.table("backup", self._timeout)
         if unknown := self._without.difference(table.groups):
             raise InvalidRequest(f"the cluster has no partition {min(unknown)}")
@@ -281,20 +274,22 @@ class _Backup:
                 "all partitions are excluded from the backup, so there is nothing to save"
             )
         async with contextlib.AsyncExitStack() as stack:
-            views = {one.start.group.group: one for one in await self._open_together(groups, stack)}
-            self._begin(next(iter(views.values())).start.header)
+            snapshots = await self._open_together(groups, stack)
+            by_group = {snapshot.start.group.group: snapshot for snapshot in snapshots}
+            self._begin(snapshots[0].start.header)
             for group in table.groups:
-                if group in views:
-                    await self._copy(views[group])
+                if group in by_group:
+                    await self._copy(by_group[group])
                 else:
-                    self._writer.group(
-                        _empty_replacement(group, [v.start.group for v in views.values()])
-                    )
+                    others = [snapshot.start.group for snapshot in snapshots]
+                    self._writer.group(_empty_replacement(group, others))
         checksum = self._writer.finish()
         # A full disk must fail the backup before the nodes record it as complete.
         if isinstance(self._file, io.IOBase):
             self._file.flush()
-        self._unconfirmed = [one for one in views.values() if one.start.awaits_confirmation]
+        self._unconfirmed = [
+            snapshot for snapshot in snapshots if snapshot.start.awaits_confirmation
+        ]
         return BackupSummary(
             self._cluster_id,
             self._items,
@@ -362,11 +357,7 @@ class _Backup:
     async def _open_together(
         self, groups: Sequence[int], stack: contextlib.AsyncExitStack
     ) -> list[_Opened]:
-        """Open one snapshot per Raft group for a backup. All the snapshots show the same point in
-        time.
-
-        The snapshots are closed when the exit stack `stack` closes.
-        """
+        """Open snapshots of `groups` that show the same moment. They are closed with `stack`."""
         deadline = boot_time() + self._step_seconds
         while True:
             endpoints = await self._find(groups)
@@ -403,9 +394,10 @@ class _Backup:
         self, group: int, endpoint: str, stack: contextlib.AsyncExitStack
     ) -> _Opened:
         """Open a snapshot of `group` that contains all acknowledged writes."""
-        query = Query()
-        query.range.key = query.range.range_end = b"\x00"
-        query.range.limit, query.range.keys_only = 1, True
+        query = Query()  # a linearizable read of which only the revision is used
+        query.range.key, query.range.range_end = RESERVED, TO_THE_END
+        query.range.limit = 1
+        query.range.keys_only = True
         route = self._caller.dispatcher.route(group)
         revision = (await self._caller.query(route, query, RANGE, self._timeout)).revision
         return await self._open(group, revision, endpoint, stack)
@@ -413,11 +405,7 @@ class _Backup:
     async def _open(
         self, group: int, revision_min: int, endpoint: str, stack: contextlib.AsyncExitStack
     ) -> _Opened:
-        """Open a snapshot of the Raft group `group` on the node at `endpoint`.
-
-        If the node rejects the request, raise the error that it returned. Raise `Unavailable` if
-        the node cannot be reached.
-        """
+        """Open a snapshot of `group` at `revision_min` or later, on the node at `endpoint`."""
         request = BackupRequest(
             group=group,
             revision_min=revision_min,
@@ -434,7 +422,6 @@ class _Backup:
         return _Opened(endpoint, stream, chunk.start)
 
     async def _copy(self, opened: _Opened) -> None:
-        """Copy the contents of one group's snapshot into the backup file."""
         group = opened.start.group
         self._revisions.append((group.group, group.revision))
         self._writer.group(group)
@@ -445,13 +432,9 @@ class _Backup:
                     await self._drain()
 
     async def _confirm(self, opened: _Opened) -> None:
-        """Notify a node that the backup file is complete, so that the node records the backup's
-        time.
-
-        `opened` is a snapshot stream that was read for this backup. Its sender is the node to
-        notify.
-        """
-        endpoint, dial = opened.endpoint, self._caller.environment.dial
+        """Make the node that served `opened` record the backup's time."""
+        endpoint = opened.endpoint
+        dial = self._caller.environment.dial
         request = BackupRequest(group=opened.start.group.group, confirmation=True)
         stream = responses(dial, endpoint, "Cluster/Backup", request.SerializeToString())
         try:
@@ -500,9 +483,7 @@ class _Backup:
         self.may_restart = not self._source and len(self._caller.dispatcher.addresses()) > 1
 
     def _write_chunk(self, chunk: BackupChunk, endpoint: str) -> None:
-        """Append `chunk`, a batch of encoded keys or leases, to the backup file. Raise
-        `Unavailable` if its checksum is wrong. `endpoint` is the address of the node that sent it.
-        """
+        """Verify and append a chunk of keys or leases from the node at `endpoint`."""
         if checksum_of(chunk.leases or chunk.items) != chunk.checksum:
             raise Unavailable(
                 f"the data from {endpoint} was corrupted in transit; start the backup again"

@@ -1,4 +1,4 @@
-"""The `whoami` method of `AsyncClient`."""
+"""Ask the nodes which user a client's credentials belong to."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ NODE_SECONDS_MIN = 1.0
 
 
 class IdentityMethods(KeyValue):
-    """Provides `AsyncClient.whoami`, which returns the user that the client is authenticated as."""
+    """The `whoami` method of `AsyncClient`."""
 
     async def whoami(self, *, timeout: Duration | None = None) -> Identity:
         """Return the user that this client acts as, and whether auth is enabled.
@@ -36,15 +36,18 @@ class IdentityMethods(KeyValue):
             identity = await kv.whoami()
             assert identity.user or not identity.auth_enabled
         """
-        caller, loop = self._caller, asyncio.get_running_loop()
+        caller = self._caller
+        loop = asyncio.get_running_loop()
         deadline = loop.time() + caller.seconds(timeout)
         caller.connections.pump()
-        query, login = WhoAmIRequest(), caller.environment.login
+        query = WhoAmIRequest()
+        login = caller.environment.login
         if login is not None and login.password is not None:
             query.login.user, query.login.password = login.user, login.password
         rounds = 0
         while True:
-            addresses, failures = await caller.connections.addresses(), {}
+            addresses = await caller.connections.addresses()
+            failures = {}
             for address in addresses:
                 remaining = deadline - loop.time()
                 # A node that hangs must leave time for the others.
@@ -58,7 +61,8 @@ class IdentityMethods(KeyValue):
                         seconds,
                     )
                 except StreamBroken as broken:
-                    if not isinstance(error := failure_of(broken, ""), Unavailable):
+                    error = failure_of(broken, "")
+                    if not isinstance(error, Unavailable):
                         raise error from None
                     failures[address] = broken
                 else:
@@ -78,7 +82,9 @@ class IdentityMethods(KeyValue):
 def _identity_of(response: WhoAmIResponse) -> Identity:
     roles = response.roles
     grants = (
-        Grant(one.key, one.range_end, one.read, one.write) for role in roles for one in role.grants
+        Grant(grant.key, grant.range_end, grant.read, grant.write)
+        for role in roles
+        for grant in role.grants
     )
     return Identity(
         response.auth_enabled,

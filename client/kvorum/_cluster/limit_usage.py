@@ -1,4 +1,4 @@
-"""Combines the limits that the nodes report. No I/O."""
+"""Combine the limits that the nodes report. No I/O."""
 
 from collections.abc import Iterator
 
@@ -16,28 +16,35 @@ NODE_REMEDIES = {
 
 def fullest(cluster: ClusterStatus) -> tuple[LimitUsage, ...]:
     """Return each limit where its use is highest: the cluster's by name, then the nodes'."""
-    reports = [one for node in cluster.nodes for one in node.limits]
-    reports.sort(key=lambda one: (one.group != 0, (one.used or 0) / one.limit, -one.limit))
-    by_name = {one.name: one for one in reports}
-    return tuple(sorted(by_name.values(), key=lambda one: (one.group is None, one.name)))
+    reports = [usage for node in cluster.nodes for usage in node.limits]
+    # The last report of each name wins: the fullest, and among equals the one with the lowest
+    # limit. Group 0 marks a node that leads no partition, whose report is only a fallback.
+    reports.sort(
+        key=lambda usage: (usage.group != 0, (usage.used or 0) / usage.limit, -usage.limit)
+    )
+    by_name = {usage.name: usage for usage in reports}
+    return tuple(sorted(by_name.values(), key=lambda usage: (usage.group is None, usage.name)))
 
 
 def limit_problems(cluster: ClusterStatus) -> Iterator[Problem]:
     """Yield a problem for each limit that is reached or nearly reached."""
-    of_nodes = [one for node in cluster.nodes for one in node.limits if one.group is None]
-    for one in (*(one for one in fullest(cluster) if one.group), *of_nodes):
-        if one.used is None or one.used / one.limit < WARNING_PART:
+    of_partitions = [usage for usage in fullest(cluster) if usage.group]
+    of_nodes = [usage for node in cluster.nodes for usage in node.limits if usage.group is None]
+    for usage in (*of_partitions, *of_nodes):
+        if usage.used is None or usage.used / usage.limit < WARNING_PART:
             continue
-        place, remedy = one.node, NODE_REMEDIES.get(one.name, "")
-        if one.group:
-            place = f"partition {one.group}"
-            remedy = f"raise it with 'kvorum cluster limits {one.name}={2 * one.limit}'"
+        place = usage.node
+        remedy = NODE_REMEDIES.get(usage.name, "")
+        if usage.group:
+            place = f"partition {usage.group}"
+            remedy = f"raise it with 'kvorum cluster limits {usage.name}={2 * usage.limit}'"
             if max(node.level for node in cluster.nodes) < RAISED_LIMITS_LEVEL:
                 remedy = f"run 'kvorum cluster level {RAISED_LIMITS_LEVEL}', then {remedy}"
-        is_full = one.used >= one.limit
+        is_full = usage.used >= usage.limit
+        effect = "it rejects new ones" if is_full else "at 100% it rejects new ones"
         yield Problem(
             "critical" if is_full else "warning",
-            f"{place} uses {100 * one.used // one.limit}% of its {one.name} ({one.used:,} of "
-            f"{one.limit:,}); {'' if is_full else 'at 100% '}it rejects new ones",
+            f"{place} uses {100 * usage.used // usage.limit}% of its {usage.name} "
+            f"({usage.used:,} of {usage.limit:,}); {effect}",
             remedy,
         )

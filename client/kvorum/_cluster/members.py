@@ -342,26 +342,28 @@ class MemberMethods(KeyValue):
         """
         target = as_text(target, NAME)
         if group != CATALOG_GROUP:
-            group = (await self._caller.table("transfer_leadership", timeout or None)).known(group)
+            table = await self._caller.table("transfer_leadership", timeout or None)
+            group = table.known(group)
         addresses = await self._caller.connections.addresses()
-        seconds, cluster_id = (
-            self._caller.seconds(timeout or None),
-            self._caller.dispatcher.cluster_id,
-        )
+        seconds = self._caller.seconds(timeout or None)
+        cluster_id = self._caller.dispatcher.cluster_id
         await _status.transfer_leadership(
             self._caller.environment.dial, addresses, group, target, seconds, cluster_id
         )
 
 
 async def _await_limits(caller: Caller, wanted: Mapping[str, int], deadline: float) -> None:
-    has_leaders = partial(_status.has_leaders, (await caller.table("raise_limits", None)).groups)
+    table = await caller.table("raise_limits", None)
+    has_leaders = partial(_status.has_leaders, table.groups)
     while (seconds := deadline - asyncio.get_running_loop().time()) > 0:
-        dial, addresses = caller.environment.dial, await caller.connections.addresses()
+        dial = caller.environment.dial
+        addresses = await caller.connections.addresses()
         status = await _status.cluster_status(
             dial, addresses, seconds, caller.dispatcher.cluster_id, until=has_leaders
         )
-        reports = [one for node in status.nodes for one in node.limits if one.group]
-        if has_leaders(status) and all(one.limit >= wanted.get(one.name, 0) for one in reports):
+        reports = [usage for node in status.nodes for usage in node.limits if usage.group]
+        are_raised = all(usage.limit >= wanted.get(usage.name, 0) for usage in reports)
+        if has_leaders(status) and are_raised:
             return
         await asyncio.sleep(_status.LEADER_POLL_SECONDS)
     raise UnknownOutcome(

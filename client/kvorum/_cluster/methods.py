@@ -63,7 +63,7 @@ class ClusterMethods(KeyValue):
         current = await self._caller.command(route, batch, COMPACT, timeout)
         if reclaim:
             results = await self._reclaim_space({group: revision}, timeout)
-            if failures := [f"{one.name}: {one.error}" for one in results if one.error]:
+            if failures := [f"{node.name}: {node.error}" for node in results if node.error]:
                 raise Unavailable(
                     "the history was compacted, but not every node freed the unused disk space "
                     f"({'; '.join(failures)}); call reclaim_space() to retry"
@@ -125,7 +125,8 @@ class ClusterMethods(KeyValue):
             group = (await kv.partition_of("color")).group
             assert await kv.current_revision(group=group) >= written.revision
         """
-        caller, group = self._caller, await self._resolve_group(group, "read", timeout)
+        caller = self._caller
+        group = await self._resolve_group(group, "read", timeout)
         try:
             return (await caller.revisions([group], FIRST_KEY, FIRST_KEY, timeout))[group]
         except PermissionDenied:
@@ -214,8 +215,8 @@ class ClusterMethods(KeyValue):
 
         Example::
 
-            for one in await kv.limits():
-                print(one.name, one.used, one.limit)
+            for usage in await kv.limits():
+                print(usage.name, usage.used, usage.limit)
         """
         status = await self.cluster_status(timeout=timeout)
         if found := fullest(status):
@@ -226,7 +227,7 @@ class ClusterMethods(KeyValue):
     async def compare_states(
         self, *, timeout: Duration | None = None
     ) -> tuple[StateComparison, ...]:
-        """Check now whether the replicas of each Raft group store identical data.
+        """Check now whether the replicas of each group store identical data.
 
         The replicas read all their rows at a throttled rate, so allow enough time. The cluster
         automatically rebuilds a replica that differs from a quorum.

@@ -35,8 +35,8 @@ SEVERITIES = ("critical", "warning", "note")
 
 @dataclass(frozen=True, slots=True)
 class Voters:
-    """The voting members of one Raft group. `names` lists all of them, and `alive` lists those that
-    respond. `needed` is the larger of the election quorum and the write quorum.
+    """The voters of one group. `alive` are those that respond, and `needed` is the larger of the
+    election quorum and the write quorum.
     """
 
     names: tuple[str, ...]
@@ -95,7 +95,8 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
         if not tolerance.failures:
             print("do not restart a node now:", tolerance.text)
     """
-    unavailable, spares = _missing_partitions(cluster), []
+    unavailable = _missing_partitions(cluster)
+    spares = []
     stateless = _groups_without_state(cluster)
     stalled = {
         node.name
@@ -114,8 +115,8 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
         groups = _partitions(sorted(unavailable)) or "the cluster"
         return FaultTolerance(None, f"writes to {groups} are unavailable")
     failures = min(spares)
-    text = f"the data survives {failures} more node failure{'s' * (failures != 1)}"
-    return FaultTolerance(failures, text)
+    noun = "failure" if failures == 1 else "failures"
+    return FaultTolerance(failures, f"the data survives {failures} more node {noun}")
 
 
 fault_tolerance_of.__module__ = "kvorum"
@@ -127,20 +128,20 @@ def _missing_partitions(cluster: ClusterStatus) -> list[int]:
 
 
 def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
-    """Return the members keyed by numeric member ID, as reported by the node with the most recent
-    membership data.
-    """
+    """Return the members by identity, according to the newest replica of the catalog."""
 
-    def newest(node: NodeStatus) -> int:
-        return max((one.applied for one in node.groups if one.group == CATALOG_GROUP), default=0)
+    def catalog_index(node: NodeStatus) -> int:
+        applied = (replica.applied for replica in node.groups if replica.group == CATALOG_GROUP)
+        return max(applied, default=0)
 
-    best = max(cluster.nodes, key=newest, default=None)
-    members = best.members if best is not None else ()
-    return {one.identity: one for one in members if not one.expected}
+    newest = max(cluster.nodes, key=catalog_index, default=None)
+    if newest is None:
+        return {}
+    return {member.identity: member for member in newest.members if not member.expected}
 
 
 def groups_without_quorum(cluster: ClusterStatus) -> set[int]:
-    """Return the ids of the replication groups in which too few voters respond for a quorum."""
+    """Return the groups in which too few voters respond for a quorum."""
     return {
         group
         for group, state, leader in _voters(cluster)
@@ -165,11 +166,14 @@ def _of_members(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
 
 
 def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
-    """Return a phrase such as " for 3 hours" that states how long the node `member` has been
-    unreachable. Return "" if that is less than two minutes.
-    """
+    """Return how long `member` has been unreachable, as in " for 3 hours"; "" below two minutes."""
     seconds = min(
-        (one.silent_seconds for node in nodes for one in node.members if one.name == member.name),
+        (
+            peer.silent_seconds
+            for node in nodes
+            for peer in node.members
+            if peer.name == member.name
+        ),
         default=0.0,
     )
     for length, unit in ((86_400, "days"), (3600, "hours"), (60, "minutes")):
@@ -179,29 +183,34 @@ def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
 
 
 def _voters(cluster: ClusterStatus) -> Iterator[tuple[int, Voters, GroupStatus | None]]:
-    """Yield ``(group id, voters, leader)`` for each Raft group.
+    """Yield each group's number, its voters and its leader.
 
-    `leader` is None unless the latest term has a leader and a write quorum responds.
+    The leader is None unless the latest term has a leader and a write quorum responds.
     """
     members = members_of(cluster)
     responsive = {node.identity for node in cluster.nodes}
     for group, replicas in _replicas(cluster.nodes).items():
         newest = max(replicas, key=lambda replica: (replica.term, replica.log_last))
-        voters = [one.identity for one in newest.replicas if one.role == "voter"]
-        names = {one: members[one].name if one in members else f"{one:016x}" for one in voters}
-        alive = tuple(sorted(names[one] for one in voters if one in responsive))
+        voters = [replica.identity for replica in newest.replicas if replica.role == "voter"]
+        names = {
+            voter: members[voter].name if voter in members else f"{voter:016x}" for voter in voters
+        }
+        alive = tuple(sorted(names[voter] for voter in voters if voter in responsive))
         needed = max(newest.write_quorum, newest.election_quorum)
         state = Voters(tuple(sorted(names.values())), alive, needed)
-        leaders = (one for one in replicas if one.role == "leader" and one.term == newest.term)
+        leaders = [
+            replica
+            for replica in replicas
+            if replica.role == "leader" and replica.term == newest.term
+        ]
         # An isolated leader may still report that role.
-        yield group, state, next(leaders, None) if len(alive) >= newest.write_quorum else None
+        has_leader = bool(leaders) and len(alive) >= newest.write_quorum
+        yield group, state, leaders[0] if has_leader else None
 
 
 def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
-    """Yield a `Problem` for Raft groups that cannot accept writes, or that one more node failure
-    would stop. A group cannot accept writes if it lacks either a leader or a quorum.
-
-    Affected groups with the same voters are reported together.
+    """Yield problems for the groups that cannot accept writes, or that one more failure would stop.
+    Groups with the same voters are reported together.
     """
     leaderless: dict[Voters, list[int]] = defaultdict(list)
     fragile: dict[Voters, list[int]] = defaultdict(list)
@@ -244,7 +253,9 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
 def _groups_without_state(cluster: ClusterStatus) -> list[int]:
     """Return the groups in which no responding replica could send a snapshot to the others."""
     groups = _replicas(cluster.nodes).items()
-    return sorted(group for group, replicas in groups if all(one.rebuilding for one in replicas))
+    return sorted(
+        group for group, replicas in groups if all(replica.rebuilding for replica in replicas)
+    )
 
 
 def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:
@@ -266,13 +277,15 @@ def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:
 
 
 def _responding(names: Sequence[str]) -> str:
-    """Return a phrase such as "only n1 and n2 respond". `names` are the names of the nodes that
-    respond.
+    """Return a phrase that names the responding nodes.
 
     >>> _responding([]), _responding(["n1"]), _responding(["n1", "n2"])
     ('none responds', 'only n1 responds', 'only n1 and n2 respond')
     """
-    return f"only {_listed(names)} respond{'s' * (len(names) == 1)}" if names else "none responds"
+    if not names:
+        return "none responds"
+    verb = "responds" if len(names) == 1 else "respond"
+    return f"only {_listed(names)} {verb}"
 
 
 def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
@@ -296,7 +309,8 @@ def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]
         )
     behind = {group: lag for group, lag in node.lags(nodes).items() if lag > LAG_MAX}
     if behind:
-        entries, groups = max(behind.values()), list(behind)
+        entries = max(behind.values())
+        groups = list(behind)
         yield Problem(
             "warning",
             f"{node.name} is {entries:,} entries behind in {_partitions(groups)}",
@@ -312,10 +326,10 @@ def _of_connections(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
         for member in node.members
         if member.identity in names and not member.connected
     }
-    for one, other in sorted(disconnected):
+    for first, second in sorted(disconnected):
         yield Problem(
             "warning",
-            f"{one} and {other} both respond, but have no connection to each other",
+            f"{first} and {second} both respond, but have no connection to each other",
             "check the firewalls between them and the addresses in 'kvorum member list'",
         )
 
@@ -328,10 +342,10 @@ def _of_zones(cluster: ClusterStatus) -> Iterator[Problem]:
     risky: dict[str, list[int]] = defaultdict(list)
     for group, replicas in _replicas(cluster.nodes).items():
         newest = max(replicas, key=lambda replica: (replica.term, replica.log_last))
-        voters = [one.identity for one in newest.replicas if one.role == "voter"]
+        voters = [replica.identity for replica in newest.replicas if replica.role == "voter"]
         spare = len(voters) - max(newest.write_quorum, newest.election_quorum)
         for zone in zones:
-            inside = [one for one in voters if one in members and members[one].zone == zone]
+            inside = [voter for voter in voters if voter in members and members[voter].zone == zone]
             if zone and len(inside) > spare:
                 risky[zone].append(group)
     for zone, groups in sorted(risky.items()):
@@ -346,14 +360,17 @@ def _of_unused_members(cluster: ClusterStatus) -> Iterator[Problem]:
     """Yield a note if the only partition could tolerate more failures with the present members."""
     if not any(len(node.partitions) == 1 for node in cluster.nodes):
         return
-    members = sum(not one.learner and not one.leaving for one in members_of(cluster).values())
-    possible = min(members, VOTERS_MAX)
+    members = [
+        member for member in members_of(cluster).values() if not (member.learner or member.leaving)
+    ]
+    possible = min(len(members), VOTERS_MAX)
     for group, state, leader in _voters(cluster):
         is_settled = group != CATALOG_GROUP and leader is not None and not leader.waiting
+        # A group of n voters tolerates (n - 1) // 2 failures.
         if is_settled and (len(state.names) - 1) // 2 < (possible - 1) // 2:
             yield Problem(
                 "note",
-                f"the keys are on only {len(state.names)} of {members} nodes "
+                f"the keys are on only {len(state.names)} of {len(members)} nodes "
                 f"({_listed(state.names)}); the others add no fault tolerance",
                 f"run 'kvorum cluster replicas {possible}'",
             )
@@ -374,28 +391,28 @@ def _of_versions(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
 def _replicas(nodes: Iterable[NodeStatus]) -> dict[int, list[GroupStatus]]:
     found: dict[int, list[GroupStatus]] = defaultdict(list)
     for node in nodes:
-        for one in node.groups:
-            found[one.group].append(one)
+        for replica in node.groups:
+            found[replica.group].append(replica)
     return dict(sorted(found.items()))
 
 
 def _partitions(groups: Sequence[int]) -> str:
-    """Format the Raft group numbers in `groups` for a message, such as "partitions 1 and 2". A long
-    list is shortened.
+    """Name `groups` in a message, and shorten a long list.
 
     >>> _partitions([0]), _partitions([0, 1]), _partitions([1, 2, 3, 4, 5])
     ('the catalog', 'the catalog and partition 1', 'partitions 1, 2, 3 and 2 more')
     """
-    keys = [str(group) for group in groups if group != CATALOG_GROUP]
-    shown = keys if len(keys) <= 4 else [*keys[:3], f"{len(keys) - 3} more"]
+    numbers = [str(group) for group in groups if group != CATALOG_GROUP]
+    shown = numbers if len(numbers) <= 4 else [*numbers[:3], f"{len(numbers) - 3} more"]
     parts = ["the catalog"] if CATALOG_GROUP in groups else []
-    if keys:
-        parts.append(f"partition{'s' * (len(keys) > 1)} {_listed(shown)}")
+    if numbers:
+        noun = "partitions" if len(numbers) > 1 else "partition"
+        parts.append(f"{noun} {_listed(shown)}")
     return " and ".join(parts)
 
 
 def _listed(words: Sequence[str], last: str = "and") -> str:
-    """Join `words` into a phrase such as "a, b and c". The argument `last` is the conjunction.
+    """Join `words` with commas, and the last two with the conjunction `last`.
 
     >>> _listed([]), _listed(["a"]), _listed(["a", "b", "c"], "or")
     ('nobody', 'a', 'a, b or c')

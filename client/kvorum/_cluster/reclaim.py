@@ -15,15 +15,11 @@ from kvorum_proto.wire.stream import StreamBroken
 async def reclaim_space(
     dial: Dial, status: ClusterStatus, compacted: Mapping[int, int], timeout: float
 ) -> tuple[ReclaimedSpace, ...]:
-    """Make all cluster members free the disk space of compacted history, concurrently. Return one
-    result per member.
+    """Make all members in `status` free their space concurrently, and return one result for each.
 
-    `status` is a recent status of the cluster, which lists the members. `compacted` maps Raft
-    groups to the revisions at which the caller has just compacted them. Each node waits until it
-    has applied those compactions.
-
-    A member's result contains an error if the member is unreachable or reports no progress for
-    `timeout` seconds.
+    `compacted` has the revisions, by group, at which the caller has just compacted. Each node waits
+    until it has applied those compactions. A result has an error if its node is unreachable, or
+    reports no progress for `timeout` seconds.
     """
     if not status.nodes:
         reasons = "; ".join(reason for _, reason in status.unreachable)
@@ -44,9 +40,7 @@ async def reclaim_space(
 
 
 def _unreachable(status: ClusterStatus) -> list[ReclaimedSpace]:
-    """Return a `ReclaimedSpace` with an "unreachable" error for each cluster member that did not
-    respond to the status request.
-    """
+    """Return a failed result for each member that did not respond to the status request."""
     responded = {node.identity for node in status.nodes}
     members = {
         member.identity: member
@@ -55,7 +49,7 @@ def _unreachable(status: ClusterStatus) -> list[ReclaimedSpace]:
         if member.identity not in responded and not member.expected
     }
     error = "the node is down or unreachable; try again when it is running"
-    return [ReclaimedSpace(one.name, one.address, error=error) for one in members.values()]
+    return [ReclaimedSpace(member.name, member.address, error=error) for member in members.values()]
 
 
 async def _reclaim(dial: Dial, node: NodeStatus, request: bytes, timeout: float) -> ReclaimedSpace:
@@ -72,7 +66,8 @@ async def _reclaim(dial: Dial, node: NodeStatus, request: bytes, timeout: float)
     except StopAsyncIteration:
         error = "the node ended the request before it had finished; try again"
     except StreamBroken as broken:
-        if not isinstance(failure := failure_of(broken, ""), Unavailable):
+        failure = failure_of(broken, "")
+        if not isinstance(failure, Unavailable):
             raise failure from None
         error = f"the connection failed ({broken}); try again when the node is running"
         if broken.status == "UNIMPLEMENTED":

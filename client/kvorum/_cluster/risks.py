@@ -1,7 +1,6 @@
-"""Find conditions in a cluster's status report that may cause problems later, such as a certificate
-that expires soon.
+"""Derive future problems, such as an expiring certificate, from a cluster's status. No I/O.
 
-This module does no I/O. See `problems.py` for problems that already affect the cluster.
+`problems.py` finds the problems that already affect the cluster.
 """
 
 from collections.abc import Iterator
@@ -68,7 +67,7 @@ risks_of.__module__ = "kvorum"
 
 
 def _of_node(node: NodeStatus) -> Iterator[Problem]:
-    sync_ms = max((one.slow_sync_ms for one in node.activity), default=0.0)
+    sync_ms = max((interval.slow_sync_ms for interval in node.activity), default=0.0)
     if sync_ms > SYNC_PART_MAX * node.election_timeout_ms:
         yield Problem(
             "warning",
@@ -167,7 +166,8 @@ def _of_etcd_tags(nodes: list[NodeStatus]) -> Iterator[Problem]:
 
 def _of_storage_quotas(nodes: list[NodeStatus]) -> Iterator[Problem]:
     for node in nodes:
-        used, quota = node.storage_used_bytes, node.storage_quota_bytes
+        used = node.storage_used_bytes
+        quota = node.storage_quota_bytes
         # A node that exceeds its quota reports that as an alarm.
         if quota and used > QUOTA_PART_MAX * quota and not node.storage_quota_exceeded:
             yield Problem(
@@ -204,11 +204,12 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
 def _of_undo(nodes: list[NodeStatus]) -> Iterator[Problem]:
     """Yield a warning about the partition whose budget shortens the history most."""
     short = [
-        (node, one)
+        (node, replica)
         for node in nodes
-        for one in node.groups
+        for replica in node.groups
         # Only the leader's budget applies.
-        if one.role == "leader" and one.undo_reach_seconds < UNDO_PART_MIN * one.undo_age_seconds
+        if replica.role == "leader"
+        and replica.undo_reach_seconds < UNDO_PART_MIN * replica.undo_age_seconds
     ]
     if not short:
         return
@@ -227,6 +228,7 @@ def _of_undo(nodes: list[NodeStatus]) -> Iterator[Problem]:
 
 
 def _undo_bytes_needed(group: GroupStatus) -> int:
+    """Estimate the size of a history that reaches back the whole `undo_age_seconds`."""
     if group.undo_reach_seconds >= group.undo_age_seconds:
         return group.history_bytes
     reached_bytes = max(group.history_bytes, group.undo_budget_bytes)
@@ -239,10 +241,13 @@ def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
         return  # `problems_of` reports an outdated archive
     saved: dict[int, float] = {}
     for node in cluster.nodes:
-        for one in node.groups:
-            if one.group != CATALOG_GROUP:
-                saved[one.group] = max(saved.get(one.group, 0.0), one.backup_at)
-    if not saved or now - (oldest := min(saved.values())) <= BACKUP_DAYS_MAX * DAY_SECONDS:
+        for replica in node.groups:
+            if replica.group != CATALOG_GROUP:
+                saved[replica.group] = max(saved.get(replica.group, 0.0), replica.backup_at)
+    if not saved:
+        return
+    oldest = min(saved.values())
+    if now - oldest <= BACKUP_DAYS_MAX * DAY_SECONDS:
         return
     if cluster.unreachable and max(node.level for node in cluster.nodes) < BACKUP_TIMES_LEVEL:
         yield Problem(

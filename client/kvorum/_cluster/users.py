@@ -144,7 +144,8 @@ class UserMethods(KeyValue):
             await kv.remove_user("guest")
             assert "guest" not in [user.name for user in (await kv.accounts()).users]
         """
-        caller, query = self._caller, Query()
+        caller = self._caller
+        query = Query()
         await caller.table("accounts", timeout)
         query.users.SetInParent()
         numbers = await caller.query(
@@ -160,14 +161,17 @@ class UserMethods(KeyValue):
                 f"level {EXPIRING_KEYS_LEVEL}', or remove the user's roles now and the user later"
             )
         submission = Submission()
-        submission.remove_user.name, submission.remove_user.keep_leases = name, keep_keys
+        submission.remove_user.name = name
+        submission.remove_user.keep_leases = keep_keys
         await _change(caller, submission, timeout)
         return count
 
     async def _count_owned_keys(self, user: int, timeout: Duration | None) -> int | None:
-        caller, query = self._caller, Query()
+        caller = self._caller
+        query = Query()
         query.leases.owner = user
-        routes = map(caller.dispatcher.route, (await caller.table("leases", timeout)).groups)
+        table = await caller.table("leases", timeout)
+        routes = map(caller.dispatcher.route, table.groups)
         calls = [caller.start_query(route, query, _OWNED_KEYS, timeout) for route in routes]
         try:
             return sum(await caller.finish_all(calls))
@@ -371,7 +375,7 @@ class UserMethods(KeyValue):
             raise InvalidRequest(str(error)) from None
         if undo:
             known = await self.accounts(timeout=timeout)
-            if all(one.serial != serial for one in known.revoked_certificates):
+            if all(revoked.serial != serial for revoked in known.revoked_certificates):
                 raise InvalidRequest(f"the certificate {serial} is not revoked")
         command = RevokeCertificate(serial=serial, name=as_text(name, "the name"), undo=undo)
         await _change(self._caller, Submission(revoke_certificate=command), timeout)
@@ -414,9 +418,7 @@ def _grants(
     read: bool,
     write: bool,
 ) -> list[Grant]:
-    """Return the grant for the selected key, prefix or range in a list, or [] if none is
-    selected.
-    """
+    """Return a list with the grant for the selected keys, or [] if none are selected."""
     if key is not None and (start is not None or end is not None or prefix is not None):
         raise InvalidRequest("give a key or a range, not both")
     if key is None and start is None and end is None and prefix is None:
@@ -444,12 +446,14 @@ def _check_granted(change: ChangeRole, known: Accounts) -> None:
         return InvalidRequest(f"{problem}; 'kvorum role list' shows what it has")
 
     for revoked in change.revoked:
-        same = [one for one in role.grants if _is_range(one.key, one.range_end, revoked)]
+        same = [grant for grant in role.grants if _is_range(grant.key, grant.range_end, revoked)]
         if not same:
             raise not_granted(
                 f"the role {role.name!r} has no grant of exactly this range to revoke"
             )
-        if not any((one.read and revoked.read) or (one.write and revoked.write) for one in same):
+        if not any(
+            (grant.read and revoked.read) or (grant.write and revoked.write) for grant in same
+        ):
             access = "read" if revoked.read else "write"
             raise not_granted(f"the role {role.name!r} has no permission to {access} this range")
     for capability in change.capabilities_revoked:
