@@ -1,4 +1,7 @@
-"""The sequential puts with which a transaction appends jobs to queues."""
+"""The sequential puts with which a transaction appends jobs to queues.
+
+A sequential put makes the node append an increasing suffix to its key.
+"""
 
 import asyncio
 from collections.abc import Iterable
@@ -20,9 +23,10 @@ async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> 
     for queue, value, delay_ms in jobs:
         if delay_ms and queue not in times:
             times[queue] = await queue._now_ms(timeout)
-        payload, *others = queue._appends(value, times[queue] + delay_ms if delay_ms else None)
-        # Delayed and waiting jobs have different prefixes, so counting by prefix would give the
-        # keys of one job different suffixes.
+        due_ms = times[queue] + delay_ms if delay_ms else None
+        payload, *others = queue._appends(value, due_ms)
+        # All keys of a job need the same suffix. Without `shares_suffix`, a node numbers the puts
+        # of each prefix separately, which fails because delayed jobs have their own prefix.
         for put in others:
             put.shares_suffix = may_share or bool(delay_ms)
         puts += [payload, *others]
@@ -32,10 +36,11 @@ async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> 
 async def until_appended(
     caller: Caller, identity: TransactionId, groups: Iterable[int], deadline: float
 ) -> None:
-    """Wait until `groups` have applied a committed transaction that has shared appends there.
+    """Wait until `groups` have applied the committed transaction `identity`.
 
-    Otherwise, the application's next job could overtake those of the transaction. Errors are
-    ignored, because the transaction has committed.
+    With `shares_appends`, other puts can use a queue while the transaction is prepared there, so
+    the application's next job could overtake those of the transaction. Errors are ignored, because
+    the transaction has committed.
     """
     loop = asyncio.get_running_loop()
     for group in groups:

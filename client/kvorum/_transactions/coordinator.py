@@ -1,8 +1,8 @@
 """The client's side of a two-phase commit, as a state machine without I/O.
 
-One of the Raft groups in a transaction is chosen as the primary, which records the outcome. First,
-the client asks every other group to prepare. Such a group validates the transaction's reads, and
-locks the keys that were read or will be written.
+One of the groups in a transaction is chosen as the primary, which records the outcome. First, the
+client asks every other group to prepare. Such a group validates the transaction's reads, and locks
+the keys that were read or will be written.
 
 Then the client asks the primary to commit. The primary validates its reads and applies its writes
 in one step, which is the commit point. Any failure before the client sends that request aborts the
@@ -12,7 +12,7 @@ transaction. After that, only the primary knows the outcome. See `docs/guide/tra
 import enum
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TypeAlias
+from typing import Literal, TypeAlias
 
 from kvorum._errors import (
     Conflict,
@@ -40,8 +40,8 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.wire.transaction_ids import NUMBER_BYTES, text_of
 
 Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
-"""The responses to one phase of a commit, by Raft group. A group that has not responded has no
-entry, but may still apply the request that was sent to it.
+"""The responses to one phase of a commit, by group. A group that has not responded has no entry,
+but may still apply the request that was sent to it.
 """
 
 
@@ -53,8 +53,7 @@ def may_be_prepared(error: KvorumError) -> bool:
 
 
 def identity_of(text: str) -> TransactionId:
-    """Parse a transaction id of the form `<hex number>-<primary group>-<expiry time>`, as `text_of`
-    formats it. Raise `InvalidRequest` if `text` is invalid.
+    """Parse the result of `text_of`, which is `<hex number>-<primary>-<not_after>`.
 
     >>> identity_of("000102030405060708090a0b0c0d0e0f-3-1700").primary
     3
@@ -75,11 +74,7 @@ def identity_of(text: str) -> TransactionId:
 
 
 def primary_of(parts: Mapping[int, TransactionPart]) -> int:
-    """Choose a transaction's primary group: the Raft group that records its commit or abort.
-
-    `parts` has the transaction's reads and writes by group. Among the groups with writes, return
-    the one with the most reads.
-    """
+    """Choose the primary: among the groups with writes, the one with the most reads."""
     # The primary validates its reads and applies its writes in one step, after the other groups
     # have prepared. It therefore locks no keys, so this choice saves locks.
     written = [group for group, part in parts.items() if part.writes]
@@ -93,19 +88,12 @@ class Phase(enum.Enum):
     PREPARE = enum.auto()
     DECIDE = enum.auto()
     SETTLE = enum.auto()
-    """The phase of a two-phase commit in which the client finds out whether an unanswered commit
-    request succeeded.
-
-    The client sends an abort request. If the transaction has already committed, the abort has no
-    effect, and the response reports the commit.
+    """The commit request got no response, so the client sends an abort request. If the transaction
+    has committed, the abort has no effect and the response reports the commit.
     """
     CONFIRM = enum.auto()
-    """The phase of a two-phase commit in which the client checks whether a reported abort can be
-    trusted.
-
-    The cluster deletes old commit records, so an old committed transaction could appear aborted.
-    The client therefore sends a second request, which returns FORGOTTEN if the record may have been
-    deleted.
+    """The primary reported an abort, but it may have deleted an old record of the commit. The
+    client sends a `Recover`, which returns FORGOTTEN if that is possible.
     """
     FINISHED = enum.auto()
 
@@ -125,8 +113,9 @@ class Coordinator:
         self.phase = Phase.PREPARE if self._locked else Phase.DECIDE
 
     def messages(self) -> dict[int, Submission]:
-        """Return the commands to send in the next phase of the two-phase commit, by Raft group."""
-        identity, primary = self._identity, self._identity.primary
+        """Return the commands of the current phase, by group."""
+        identity = self._identity
+        primary = self._identity.primary
         match self.phase:
             case Phase.PREPARE:
                 return {
@@ -150,9 +139,7 @@ class Coordinator:
                 return {}
 
     def answered(self, responses: Answers) -> None:
-        """Process the groups' `responses` to the current phase of the two-phase commit, and advance
-        to the next phase. Raise if the commit failed or its outcome cannot be determined.
-        """
+        """Advance to the next phase. Raise if the commit failed or its outcome is unknown."""
         match self.phase:
             case Phase.PREPARE:
                 self._prepared(responses)
@@ -164,11 +151,8 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return the abort command to send if the client gives up during the commit. The caller
-        must send it to the primary group, which records the transaction's outcome.
-
-        Return None if the commit has finished, or if no Raft group can hold locks for this
-        transaction.
+        """Return the abort to send to the primary if the client gives up now, or None if the commit
+        has finished or no group can hold locks.
         """
         # The primary forwards the abort to the groups that may hold locks. If the abort is lost,
         # those groups query the primary after the transaction has expired.
@@ -181,7 +165,11 @@ class Coordinator:
     # --- Response handlers, one per phase ---
 
     def _prepared(self, responses: Answers) -> None:
-        errors = {group: one for group, one in responses.items() if isinstance(one, KvorumError)}
+        errors = {
+            group: response
+            for group, response in responses.items()
+            if isinstance(response, KvorumError)
+        }
         self._locked -= {group for group, error in errors.items() if not may_be_prepared(error)}
         for group, error in errors.items():
             if isinstance(error, (UnknownOutcome, DeadlineExceeded)):
@@ -195,7 +183,8 @@ class Coordinator:
 
     def _decided(self, response: "TransactionOutcome | KvorumError") -> None:
         if isinstance(response, UnknownOutcome):
-            self._unknown, self.phase = response, Phase.SETTLE
+            self._unknown = response
+            self.phase = Phase.SETTLE
             return
         if isinstance(response, KvorumError):
             if isinstance(response, (Conflict, Locked, TransactionAborted)):
@@ -205,12 +194,7 @@ class Coordinator:
         self.phase = Phase.FINISHED
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the `response` to a request for this transaction's outcome. The client sends such
-        requests if its commit request got no response.
-
-        Raise `TransactionAborted` once the transaction is known to be aborted. Raise
-        `UnknownOutcome` if the outcome cannot be determined.
-        """
+        """Handle the response in the phases SETTLE and CONFIRM."""
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:
@@ -229,9 +213,7 @@ class Coordinator:
             raise self.late()
 
     def late(self) -> KvorumError:
-        """Return the exception for a two-phase commit that has missed its deadline. It is
-        `UnknownOutcome` if the transaction may have committed, otherwise `DeadlineExceeded`.
-        """
+        """Return the error for a commit that has missed its deadline."""
         if self._unknown is None:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)
@@ -246,18 +228,18 @@ class Coordinator:
 
 
 def transaction_info_of(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
-    """Convert a transaction's protobuf status `part`, as reported by the Raft group `group`, to the
-    public `TransactionInfo` class.
+    """Convert the report of `group` about a transaction.
 
-    `log_time` is used to compute the time until the transaction expires. It must be the current
-    time in milliseconds on the clock of the transaction's primary group, which may differ from
-    `group`.
+    `log_time` must be the current log time of the transaction's primary, which may not be `group`.
     """
     identity = part.transaction
     is_decided = part.outcome != PENDING
+    outcome: Literal["pending", "committed", "aborted"] = "pending"
+    if is_decided:
+        outcome = "committed" if part.outcome == COMMITTED else "aborted"
     return TransactionInfo(
         text_of(identity),
-        "committed" if part.outcome == COMMITTED else "aborted" if is_decided else "pending",
+        outcome,
         part.age_ms / 1000,
         identity.primary,
         tuple(part.participants) if is_decided else (group,),
@@ -266,14 +248,12 @@ def transaction_info_of(part: wire.TransactionInfo, group: int, log_time: int) -
     )
 
 
-def joined(one: TransactionInfo, other: TransactionInfo) -> TransactionInfo:
-    """Merge what two Raft groups report about the same transaction. A commit or abort takes
-    precedence over "pending".
-    """
-    decided = one if other.outcome == "pending" else other
+def joined(first: TransactionInfo, second: TransactionInfo) -> TransactionInfo:
+    """Merge the reports of two groups about one transaction. A decision overrides "pending"."""
+    decided = first if second.outcome == "pending" else second
     return replace(
         decided,
-        age=max(one.age, other.age),
-        groups=tuple(sorted({*one.groups, *other.groups})),
-        locks=one.locks + other.locks,
+        age=max(first.age, second.age),
+        groups=tuple(sorted({*first.groups, *second.groups})),
+        locks=first.locks + second.locks,
     )

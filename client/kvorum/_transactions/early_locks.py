@@ -26,13 +26,9 @@ from kvorum_proto.command_pb2 import TransactionPart
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
 ) -> AsyncIterator[Callable[[], None]]:
-    """Lock the keys that a failed transaction has read, so that other clients cannot write them
-    during the retry. The retry runs inside this context manager.
+    """Lock the reads in `parts` during the block, as far as the groups accept the requests.
 
-    `parts` has the reads of the failed attempt, by Raft group. Locking is best effort: if a group
-    rejects the lock request, the retry runs without those locks.
-
-    The locks are released on exit. The context manager yields a function that releases them sooner.
+    Yield a function that releases the locks before the block ends.
     """
     primary = min(parts)
     deadline = asyncio.get_running_loop().time() + timeout
@@ -55,11 +51,7 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request that locks the keys that a transaction has read, even if their values have
-    changed since.
-
-    `part` has the transaction's reads in one Raft group.
-    """
+    """Return a part that locks the keys that `part` has read, even if their values have changed."""
     # A lock request is a prepare request, so the node validates each range by its revision and by
     # its number of keys. The maximum revision disables the first check, but the second check always
     # runs. The request therefore fails if the number of keys in a range has changed, for example

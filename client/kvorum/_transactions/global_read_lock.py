@@ -1,4 +1,4 @@
-"""Pause writes in all Raft groups, so that a backup can read all groups at the same moment.
+"""Pause writes in all groups, so that a backup can read all groups at the same moment.
 
 The pause is implemented as a three-phase commit that locks all keys and writes nothing:
 
@@ -27,8 +27,8 @@ from kvorum_proto.command_pb2 import CommandBatch, Submission, TransactionOutcom
 HOLD_ROUNDS = 16
 """How long a backup may pause writes, as a multiple of the measured latency of one write.
 
-Within this time, the backup must wait for running transactions, block writes in every Raft group,
-and open a TLS connection and a snapshot for each group.
+Within this time, the backup must wait for running transactions, lock every group, and open a TLS
+connection and a snapshot for each group.
 """
 
 PAUSE_SECONDS = 0.002
@@ -39,7 +39,7 @@ PAUSE_SECONDS = 0.002
 async def global_read_lock(
     caller: Caller, groups: Sequence[int], timeout: float
 ) -> AsyncIterator[None]:
-    """Block all writes to the Raft groups `groups` for the duration of the `async with` block.
+    """Pause all writes to `groups` during the block.
 
     Raises `Locked` if other transactions keep holding locks. Raises `TransactionAborted` after the
     block if a group released the lock early; the caller must then discard its reads and retry.
@@ -47,9 +47,11 @@ async def global_read_lock(
     # Two samples, because the first may include opening connections and sessions.
     round_seconds = min([await _round_trip(caller, groups, timeout) for _ in range(2)])
     hold_seconds = hold_seconds_for(HOLD_ROUNDS * round_seconds)
-    primary, lifetime = groups[0], max(timeout, hold_seconds)
+    primary = groups[0]
+    lifetime = max(timeout, hold_seconds)
     clock = caller.environment.clock
-    deadline, until = asyncio.get_running_loop().time() + lifetime, clock() + lifetime
+    deadline = asyncio.get_running_loop().time() + lifetime
+    until = clock() + lifetime  # unlike the loop's clock, this one runs during a suspend
     parts = {group: TransactionPart(everything=True) for group in groups}
     # A group does not drop a prepared transaction while its reservation is in force.
     reservation = Reservation(caller, parts)
@@ -71,11 +73,10 @@ async def global_read_lock(
 
 
 async def _round_trip(caller: Caller, groups: Sequence[int], timeout: float) -> float:
-    """Measure the commit latency: commit a no-op command in each of the Raft groups `groups`
-    concurrently, and return the elapsed seconds.
-    """
+    """Return the seconds that it takes to commit a no-op in all `groups` concurrently."""
     loop = asyncio.get_running_loop()
-    started_at, calls = loop.time(), []
+    started_at = loop.time()
+    calls = []
     for group in groups:
         batch = CommandBatch()
         batch.submissions.add().lease_keep_alive.SetInParent()
@@ -91,18 +92,15 @@ async def lock(
     timeout: float,
     hold_seconds: float = HOLD_SECONDS_MIN,
 ) -> Answers:
-    """Send a lock request to several Raft groups, and return each group's response or error.
+    """Send each group its prepare request, and retry briefly while other transactions hold locks.
 
-    `messages` maps each group to its request. If another transaction holds a conflicting lock in a
-    group, retry in that group for a short time.
-
-    `hold_seconds` is how long a granted lock lasts. No retry starts after about 40% of that time,
-    so that the locks that were granted first do not expire in the meantime.
+    `hold_seconds` is how long a granted lock lasts. No retry starts after 40% of that time, so that
+    the locks that were granted first do not expire in the meantime.
     """
     loop = asyncio.get_running_loop()
     give_up_at = loop.time() + 0.4 * hold_seconds
 
-    async def lock(group: int) -> "TransactionOutcome | KvorumError":
+    async def lock_group(group: int) -> "TransactionOutcome | KvorumError":
         while True:
             response = (await send_round(caller, {group: messages[group]}, timeout))[group]
             may_retry = isinstance(response, Locked) and not may_be_prepared(response)
@@ -110,4 +108,5 @@ async def lock(
                 return response
             await asyncio.sleep(PAUSE_SECONDS)
 
-    return dict(zip(messages, await asyncio.gather(*map(lock, messages)), strict=True))
+    responses = await asyncio.gather(*map(lock_group, messages))
+    return dict(zip(messages, responses, strict=True))

@@ -150,7 +150,10 @@ class TransactionMethods(KeyValue):
         """
         if attempts_max < 1:
             raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
-        caller, attempts, read_failures, last_error = self._caller, 1, 0, None
+        caller = self._caller
+        attempts = 1
+        read_failures = 0
+        last_error = None
         attempted: dict[int, TransactionPart] = {}
         fences = fences_of(holding)
         with closing(Retries(caller, caller.seconds(timeout))) as retries:
@@ -172,15 +175,17 @@ class TransactionMethods(KeyValue):
                     async with early_locks(caller, attempted, t._timeout) as release, t:
                         result = await function(t)
                         if t._parts.has_writes:
-                            release()
+                            release()  # the locks belong to another id, and would block the commit
                         return result
                 except RETRIED as error:
                     if error.__context__ is not None and is_interrupt(error):
                         raise  # the function's cleanup after a time limit has failed
-                    last_error, attempted = error, t._attempted
-                    read_failures = (
-                        read_failures + 1 if attempted and not t._parts.has_writes else 0
-                    )
+                    last_error = error
+                    attempted = t._attempted
+                    if attempted and not t._parts.has_writes:
+                        read_failures += 1
+                    else:
+                        read_failures = 0
                     if not may_repeat or not await retries.wait(attempted, error):
                         raise
                     attempts += 1
@@ -267,9 +272,7 @@ def blocking_run_transaction(
     holding: Holding = None,
     timeout: Duration | None = None,
 ) -> T:
-    """Run the synchronous `function` in a transaction, and retry it after conflicts. This is the
-    blocking version of `run_transaction`; `function` receives a `BlockingTransaction`.
-    """
+    """Call `run_transaction` with a plain `function`, which receives a `BlockingTransaction`."""
 
     def with_twin(t: Transaction) -> T:
         return function(BlockingTransaction(t, self._local()._thread))

@@ -1,7 +1,7 @@
 """Record the reads of a transaction and buffer its writes. This module does no I/O.
 
-A transaction reads one snapshot of each Raft group: the group's first response fixes the revision
-for all later reads from that group.
+A transaction reads one snapshot of each group: the group's first response fixes the revision for
+all later reads from that group.
 
 Each read is recorded with its revision, so that the commit can detect conflicts. A scan is recorded
 only up to the last key that the application has iterated over.
@@ -50,38 +50,34 @@ class ExpiringIncrement(Increment):
 
 
 Write: TypeAlias = Put | Delete | Increment
-"""A put, delete or increment operation that a transaction buffers until it commits. Keys and values
-are already converted to bytes.
-"""
+"""A buffered write, whose key and value are already bytes."""
 
 
 def sum_of(value: bytes | None, increment: Increment) -> bytes:
-    """Return the result of applying `increment` to the decimal integer `value` (None counts as 0).
-    Like the cluster, raise `NotAnInteger` for an invalid value and `OutOfBounds` for an invalid
-    sum.
+    """Apply `increment` to `value`, with the same errors as in the cluster. None counts as 0.
 
     >>> sum_of(None, Increment("n", 2)), sum_of(b"40", Increment("n", 2))
     (b'2', b'42')
     """
     number = 0
     if value is not None:
-        number = int(value) if DECIMAL.fullmatch(value) else INT64_MAX + 1
-        if not INT64_MIN <= number <= INT64_MAX:
+        if not (DECIMAL.fullmatch(value) and INT64_MIN <= int(value) <= INT64_MAX):
             raise NotAnInteger(
                 "cannot increment the key: its value is not a signed 64-bit decimal integer"
             )
+        number = int(value)
     number += increment.by
     minimum = INT64_MIN if increment.minimum is None else increment.minimum
     maximum = INT64_MAX if increment.maximum is None else increment.maximum
     if not minimum <= number <= maximum:
-        key, old = as_key(increment.key), number - increment.by
+        key = as_key(increment.key)
+        old = number - increment.by
         raise OutOfBounds(out_of_bounds(key, old, number, minimum, maximum))
     return b"%d" % number
 
 
 def combined(earlier: Write | None, later: Write) -> Write:
-    """Merge two successive writes to the same key into one write with the same effect. If `earlier`
-    is None, return `later` unchanged.
+    """Merge two successive writes to one key into one write with the same effect.
 
     >>> combined(Put("n", b"1"), Increment("n", 2))
     Put(key='n', value=b'3', previous=False, lease=None, ttl=None)
@@ -95,7 +91,7 @@ def combined(earlier: Write | None, later: Write) -> Write:
             return replace(later, ttl=_first_ttl(earlier))
         if isinstance(earlier, Put):
             return replace(earlier, value=later.value)
-        return Put(later.key, later.value)
+        return Put(later.key, later.value)  # after a delete, there is no TTL to keep
     if isinstance(earlier, Increment):
         by = as_int64(earlier.by + later.by, "by")
         # The bounds of the first sum, shifted by the second increment, also bound the second sum.
@@ -113,6 +109,7 @@ def combined(earlier: Write | None, later: Write) -> Write:
 
 
 def _first_ttl(write: Write) -> Duration | None:
+    """Return the TTL that an increment sets if it creates its key."""
     return write.ttl if isinstance(write, ExpiringIncrement) else None
 
 
@@ -121,12 +118,7 @@ def _moved(bound: int | None, by: int) -> int | None:
 
 
 def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
-    """Return the item that `key` would have after `write`, a put, increment or delete that a
-    transaction has not committed yet. Return None for a delete.
-
-    `present` is the item before the write, or None if the key does not exist. The revisions and the
-    version of the result are 0.
-    """
+    """Return the item after `write` is applied to `present`, with 0 for revisions and version."""
     match write:
         case Put():
             return Item(key, as_bytes(write.value, "value"), 0, 0, 0)
@@ -137,11 +129,7 @@ def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
 
 
 class Scanned:
-    """Records how far one scan in a transaction has read: the key range so far, and the number of
-    keys found in each Raft group.
-
-    The commit uses this record to detect conflicts.
-    """
+    """The range that one scan has read so far, and the number of its keys in each group."""
 
     __slots__ = ("counts", "range", "range_end", "reverse", "start")
 
@@ -153,34 +141,29 @@ class Scanned:
         self.reverse = reverse
         self.counts = dict.fromkeys(groups, 0)
         self.range: tuple[bytes, bytes] | None = None
-        """The key range `(start, end)` that this scan has covered so far. None if the scan has
-        neither returned a key nor finished.
+        """The `(key, range_end)` for the commit to validate. None until the scan reaches a key or
+        ends.
         """
 
     def includes(self, key: bytes) -> bool:
         return self.start <= key and (self.range_end == TO_THE_END or key < self.range_end)
 
     def reach(self, key: bytes) -> None:
-        """Record that a transaction's range scan has advanced up to and including `key`. The commit
-        checks only the part read so far for conflicts.
-        """
+        """Record that the scan has read up to and including `key`."""
         self.range = (key, self.range_end) if self.reverse else (self.start, key + b"\x00")
 
     def finish(self) -> None:
-        """Record that a transaction's range scan has reached its end, so that the commit checks the
-        whole range for conflicts.
-        """
+        """Record that the scan has read its whole range."""
         self.range = (self.start, self.range_end)
 
 
 class Parts:
-    """Records what one transaction has read, and buffers its writes until it commits."""
+    """The reads and the buffered writes of one transaction."""
 
     __slots__ = ("_reads", "_revisions", "_scans", "expiring", "jobs", "writes")
 
     def __init__(self) -> None:
         self.writes: dict[bytes, Write] = {}
-        """The buffered writes by key."""
         self.jobs: list[NewJob] = []
         self.expiring: set[bytes] = set()
         """The keys that were read with a lease or TTL, and have not been deleted since."""
@@ -211,27 +194,18 @@ class Parts:
     # --- Reading ---
 
     def revision_of(self, group: int) -> int:
-        """Return the revision at which this transaction reads from the Raft group `group`, or 0
-        before the first read.
-        """
+        """Return the revision of the snapshot of `group`, or 0 before its first read."""
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Check that all of this transaction's reads from one Raft group use the same revision.
-
-        The first call for a `group` stores `revision` and returns True. Later calls return whether
-        `revision` equals the stored one.
+        """Fix the snapshot of `group` at `revision` if it has none. Return whether the two match.
 
         Two concurrent first reads can return different revisions; the later one is then retried.
         """
         return self._revisions.setdefault(group, revision) == revision
 
     def remember(self, key: bytes, item: Item | None) -> Item | None:
-        """Record a read of `key`, so that the commit can detect a conflict. `item` is the result of
-        the read, or None if the key is absent.
-
-        Return `item` with the transaction's buffered write to that key applied, if there is one.
-        """
+        """Record that `key` was read as `item`. Return `item` with any buffered write applied."""
         self._reads[key] = 0 if item is None else item.mod_revision
         self._note_expiry(item)
         write = self.writes.get(key)
@@ -249,19 +223,16 @@ class Parts:
         table: RoutingTable,
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
-        """Yield the pages of a range scan, with this transaction's uncommitted writes applied. Only
-        the writes that the transaction made before the iteration started are applied.
+        """Yield `pages` with the writes applied that were buffered before the iteration started.
 
-        `pages` supplies the items as read from the cluster. `limit` is the maximum number of items
-        to yield; 0 means no limit.
-
-        The commit checks an item for conflicts only if the caller has iterated over that item.
+        A `limit` of 0 means no limit. The pages are lazy, so that the commit validates only the
+        items that the application has iterated over.
         """
         self._scans.append(scanned)
         writes = self.writes.copy()  # another thread may add one
         own = {key: write for key, write in writes.items() if scanned.includes(key)}
         unseen = sorted(own, reverse=not scanned.reverse)
-        left = limit or -1
+        left = limit or -1  # without a limit, this never reaches 0
 
         def shown(found: Iterator[tuple[bytes, Item | None]]) -> Iterator[Item]:
             nonlocal left
@@ -289,9 +260,7 @@ class Parts:
     # --- Writing ---
 
     def write(self, key: bytes, write: Write) -> None:
-        """Buffer a put, delete or increment of `key` until the transaction commits. Merge it with
-        any earlier buffered write to the same key.
-        """
+        """Buffer `write`, merged with any earlier write to `key`."""
         self.writes[key] = combined(self.writes.get(key), write)
         if isinstance(write, Delete):
             self.expiring.discard(key)
@@ -301,7 +270,7 @@ class Parts:
     def by_group(
         self, table: RoutingTable, appends: Iterable[wire.Put] = ()
     ) -> dict[int, TransactionPart]:
-        """Return the transaction's reads and writes for each Raft group, ordered by group."""
+        """Return the transaction's reads and writes for each group, ordered by group."""
         parts: dict[int, TransactionPart] = {}
 
         def part_of(group: int) -> TransactionPart:
@@ -337,13 +306,13 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """Merge one page of a range scan with the keys that this transaction has written.
+    """Merge `page` with the keys of buffered writes, and yield `(key, item)` in scan order.
 
-    Yield `(key, item)` pairs in scan order. `page` has the items read from the cluster. `own` has
-    the keys of the uncommitted writes, in reverse scan order; each is removed from `own` when it is
-    yielded. `item` is None for a key that is only in `own`.
+    `own` has those keys in reverse scan order, and loses each key that is yielded. `item` is None
+    for a key that is only in `own`.
     """
     for item in page:
+        # First yield the written keys that precede `item` in the direction of the scan.
         while own and own[-1] != item.key and (own[-1] > item.key) == scanned.reverse:
             yield own.pop(), None
         if own and own[-1] == item.key:

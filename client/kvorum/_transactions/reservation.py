@@ -1,6 +1,6 @@
 """Reserve keys for a transaction that keeps conflicting, so that its next attempt can commit.
 
-The leader of each Raft group keeps an in-memory queue of the requests that compete for keys. A
+The leader of each group keeps an in-memory queue of the requests that compete for keys. A
 reservation is an entry in that queue. While a reservation is in force, the leader rejects later
 transactions and writes on the reserved keys as LOCKED.
 
@@ -24,11 +24,9 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 
 class Reservation:
-    """Reserves keys for a transaction, so that competing transactions wait and its next attempt can
-    commit. It is used after a transaction has failed several times, and by backups.
+    """A reservation of the keys in `parts`. Each group grants reservations in order of arrival.
 
-    `parts` has the keys to reserve in each Raft group. Each group grants competing reservations in
-    order of arrival. The caller must call `release` when the transaction has ended.
+    The caller must call `release` when the transaction has ended.
     """
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
@@ -43,29 +41,19 @@ class Reservation:
         """
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether this reservation covers exactly the keys that are read and written in
-        `parts`. A reservation is a claim on keys that makes competing transactions wait.
-
-        `parts` maps each Raft group to a transaction's reads and writes in that group.
-        """
+        """Return whether this reservation covers exactly the keys that `parts` reads and writes."""
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether `parts` reads the same keys and ranges as the transaction attempt for
-        which this object was created. Return False if `parts` has no reads.
-
-        `parts` has the reads and writes of a later attempt, by Raft group.
-        """
+        """Return whether `parts` has reads, and they are exactly the reserved reads."""
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)
 
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
-        """Reserve a transaction's keys in all of their Raft groups, so that competing transactions
-        wait. Return True once every group has granted the reservation.
+        """Wait until every group has reserved the keys for `hold_seconds`.
 
-        Return False if `deadline` passes first, a request fails, or the cluster does not support
-        reservations. Each group keeps the reservation for `hold_seconds`. `deadline` is a time of
-        the event loop.
+        Return False if a request fails, the cluster does not support reservations, or the event
+        loop's time reaches `deadline`.
         """
         if not self._is_supported:
             return False
@@ -77,19 +65,18 @@ class Reservation:
                 return False
         if not await self._wait(last, hold_seconds, deadline, activate=True):
             return False
-        waits = (self._wait(one, hold_seconds, deadline, activate=True) for one in earlier)
+        waits = (self._wait(group, hold_seconds, deadline, activate=True) for group in earlier)
         return all(await asyncio.gather(*waits))
 
     async def _wait(
         self, group: int, hold_seconds: float, deadline: float, *, activate: bool
     ) -> bool:
-        """Ask the Raft group `group` to reserve this transaction's keys, which makes competing
-        transactions wait for up to `hold_seconds`.
+        """Wait to be first in the queue of `group`, and return whether that succeeded.
 
-        Return True once the group has granted the request. Return False if the request fails or
-        `deadline` passes.
+        With `activate`, the leader also makes other commands on the keys yield.
         """
-        loop, route = asyncio.get_running_loop(), self._caller.dispatcher.route(group)
+        loop = asyncio.get_running_loop()
+        route = self._caller.dispatcher.route(group)
         query = self._query(group, hold_seconds, activate=activate)
         while loop.time() < deadline:
             # Renew the reservations in the other groups, so that they do not expire while waiting.
@@ -100,7 +87,7 @@ class Reservation:
             try:
                 await self._caller.query(route, query, VALIDATED, deadline - loop.time())
             except Locked:
-                continue  # the leader has already delayed its response; the place is kept
+                continue  # the leader has already delayed its response, and keeps the position
             except KvorumError:
                 return False
             self._granted.add(group)
@@ -108,20 +95,13 @@ class Reservation:
         return False
 
     def announce(self, hold_seconds: float) -> None:
-        """Ask the Raft groups to reserve this transaction's keys, so that competing transactions
-        wait. Do not wait for the responses.
-
-        Each group keeps the reservation for `hold_seconds`. Do nothing if the cluster does not
-        support reservations.
-        """
+        """Request the reservation in all groups, without waiting for the responses."""
         if self._is_supported:
             self._requested.update(self._parts)
             self._send(list(self._parts), hold_seconds, activate=True)
 
     def release(self) -> None:
-        """Release the keys that were reserved for this transaction, without waiting for the
-        responses.
-        """
+        """Release the reservation, without waiting for the responses."""
         self._send(sorted(self._requested), 0.0)
         self._requested.clear()
 
@@ -137,8 +117,9 @@ class Reservation:
 
     def _query(self, group: int, hold_seconds: float, *, activate: bool) -> Query:
         query = Query(consistency=Query.OPTIMISTIC)
-        query.reserve.ticket, query.reserve.activate = self.ticket, activate
-        if hold_seconds:
+        query.reserve.ticket = self.ticket
+        query.reserve.activate = activate
+        if hold_seconds:  # a request without a hold time releases the reservation
             query.reserve.is_renewal = group in self._granted
             query.reserve.hold_ms = int(hold_seconds * 1000)
             query.reserve.part.CopyFrom(self._parts[group])
@@ -159,14 +140,11 @@ def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
 
 
 def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
-    """Return a copy of a transaction's reads and writes that has only the keys and key ranges,
-    without values or revisions.
-
-    `parts` has the operations by Raft group. The result is ordered by group.
-    """
+    """Return a copy of `parts` without values and revisions, ordered by group."""
     stripped = {}
     for group, part in sorted(parts.items()):
-        keys = stripped[group] = TransactionPart(everything=part.everything)
+        keys = TransactionPart(everything=part.everything)
+        stripped[group] = keys
         for key in sorted(read.key for read in part.reads):
             keys.reads.add(key=key)
         for scan in part.scans:

@@ -16,34 +16,22 @@ from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.levels import RESERVATION_LEVEL
 
 RANDOM_RETRIES = 2
-"""The number of times that a conflicting transaction is retried after a simple random delay.
-
-For later retries, the client asks the cluster to make competing transactions wait, which costs
-extra round trips.
-"""
+"""The number of retries after a random delay. A reservation would cost extra round trips."""
 
 RANDOM_RETRIES_OF_READS = 10
-"""The number of times that a commit is retried after a simple random delay, if the transaction has
-read keys and runs outside `run_transaction`.
+"""Replaces `RANDOM_RETRIES` for a transaction that has read keys outside `run_transaction`.
 
-For later retries, the client waits until competing transactions have finished. This is a last
-resort, because they will probably change the keys that were read, and this transaction cannot read
-them again.
+A reservation is its last resort: the transactions ahead in the queue will probably change the keys
+that were read, and this transaction cannot read them again.
 """
 
 MISMATCHES_MAX = 8
-"""The maximum number of times that a transaction reuses a reservation that does not match the keys
-that it tries to write.
-
-A reservation is a temporary claim on keys that makes competing transactions wait.
-"""
+"""How often an attempt may reuse a reservation although it writes other keys."""
 
 OVERRUNS_MAX = 2
-"""The number of overruns after which a transaction stops reserving keys. To reserve keys is to make
-competing transactions wait for a limited time. An overrun is a failed attempt that took longer than
-that time.
+"""The number of failed attempts that may outlast their reservation before reserving stops.
 
-An overrun delays other writers for nothing. It happens, for example, if the application blocks
+Such an overrun delays other writers for nothing. It happens, for example, if the application blocks
 itself by writing a reserved key outside the transaction.
 """
 
@@ -57,6 +45,7 @@ class Retries:
         """The jobs that failed attempts were to finish."""
         self._caller = caller
         self._may_reserve = may_reserve
+        """False if a reservation is only a last resort; see `RANDOM_RETRIES_OF_READS`."""
         self._failures = 0
         self._overruns = 0
         self._mismatches = 0
@@ -66,25 +55,17 @@ class Retries:
 
     @property
     def ticket(self) -> bytes:
-        """The random id of this transaction's key reservation, or empty if it has none. After
-        repeated conflicts, a transaction reserves its keys so that competing transactions wait.
-        """
+        """The id of the current reservation, or empty if there is none."""
         return b"" if self._reservation is None else self._reservation.ticket
 
     @property
     def may_reserve(self) -> bool:
-        """Whether this transaction will reserve its keys if it keeps conflicting. Reserved keys
-        make competing transactions wait, so that a retry can commit.
-        """
+        """Whether the transaction will reserve its keys if it keeps conflicting."""
         is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
     async def wait(self, parts: Mapping[int, TransactionPart], error: KvorumError) -> bool:
-        """Wait before retrying a transaction that failed with `error`. Return whether there is time
-        for another attempt.
-
-        After the first few failures, sleep for a random delay. After further failures, try to
-        reserve the keys in `parts` instead, so that competing transactions have to wait.
+        """Wait for a random delay or a reservation. Return whether there is time for a retry.
 
         `parts` has the reads and writes of the failed attempt. It is empty if the attempt failed
         before its commit.
@@ -95,7 +76,8 @@ class Retries:
         if self._may_reserve and isinstance(error, Locked) and error._has_yielded:
             # Others are queued already. More random attempts would only get in their way.
             self._failures = max(self._failures, RANDOM_RETRIES + 1)
-        self._overruns += self._reservation is not None and elapsed > self._hold_seconds
+        if self._reservation is not None and elapsed > self._hold_seconds:
+            self._overruns += 1
         if not await self._reserve(parts, elapsed):
             self.close()
             await self._caller.back_off(self._failures, self.budget.last_start - loop.time())
@@ -109,19 +91,15 @@ class Retries:
         if not parts or self._failures <= random_retries or self._overruns >= OVERRUNS_MAX:
             return False
         if not self._can_reuse_reservation(parts):
-            # Places that were taken at different times could form a cycle, so all are given up.
+            # Queue positions from different attempts could deadlock, so release all of them.
             self.close()
-            self._reservation, self._mismatches = Reservation(self._caller, parts), 0
+            self._reservation = Reservation(self._caller, parts)
+            self._mismatches = 0
         assert self._reservation is not None
         self._hold_seconds = hold_seconds_for(2 * elapsed)
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _can_reuse_reservation(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the next retry of this transaction can reuse its current reservation. A
-        reservation is a temporary claim on keys that makes competing transactions wait.
-
-        `parts` has the reads and writes of the attempt that just failed.
-        """
         if self._reservation is None:
             return False
         if self._reservation.is_for(parts):
@@ -133,9 +111,7 @@ class Retries:
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 
     def close(self) -> None:
-        """Release this transaction's reservation, if it has one. A reservation is a temporary claim
-        on keys that makes competing transactions wait.
-        """
+        """Release the reservation, if there is one."""
         if self._reservation is not None:
             self._reservation.release()
             self._reservation = None

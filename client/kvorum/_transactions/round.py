@@ -20,20 +20,13 @@ from kvorum_proto.command_pb2 import (
 
 
 def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:
-    """Send a transaction's final commit or abort command, without waiting for the response.
-
-    `primary` is the Raft group that records the transaction's outcome. Do nothing if `last_message`
-    is None.
-    """
+    """Send the final commit or abort, if there is one, without waiting for the response."""
     if last_message is not None:
         caller.send_and_forget(caller.dispatcher.route(primary), last_message, DECIDED)
 
 
 async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout: float) -> Answers:
-    """Run one phase of a commit protocol: send `messages[group]` to each Raft group, concurrently.
-    Return the responses and errors by group, as soon as all groups have responded or one has
-    failed.
-    """
+    """Send each group its message. Return as soon as all have responded or one has failed."""
     responses: dict[int, TransactionOutcome | KvorumError] = {}
     calls: dict[int, Pending[TransactionOutcome]] = {}
     for group, message in messages.items():
@@ -47,7 +40,7 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
             await asyncio.wait(futures, return_when=asyncio.FIRST_EXCEPTION)
     finally:
         for group, (call, future) in calls.items():
-            if future.cancel():
+            if future.cancel():  # it was still pending
                 caller.dispatcher.give_up(call)
             else:
                 failure = future.exception()
@@ -61,20 +54,13 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
-    """Return the error to report for a transaction's request `call`, which failed with `failure`.
-
-    This is usually `failure` itself. If the request was sent more than once, an earlier copy may
-    have succeeded, so two errors are replaced:
-
-    - `TransactionAborted` becomes `UnknownOutcome` if an earlier copy may have committed.
-    - `Locked` is marked if an earlier copy may have prepared the transaction, which would then hold
-      locks.
-    """
+    """Return the error to report for `failure`, allowing for earlier copies of `call`."""
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure
     message = call.batch.submissions[0]
     if isinstance(failure, TransactionAborted) and message.HasField("decide"):
-        # An earlier copy may have been in time, and its record may have been deleted since.
+        # The outcome is unknown: an earlier copy may have committed, and its record may have been
+        # deleted since.
         return response_lost(call, str(failure))
     if isinstance(failure, Locked) and message.HasField("prepare"):
         # Below feature level 5, a leader can reject the retry of a prepare that has succeeded.
@@ -86,7 +72,8 @@ def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
 def _start(
     caller: Caller, group: int, message: Submission, timeout: float
 ) -> Pending[TransactionOutcome]:
-    route, batch = caller.dispatcher.route(group), CommandBatch(submissions=[message])
+    route = caller.dispatcher.route(group)
+    batch = CommandBatch(submissions=[message])
     if message.HasField("prepare"):
         # Only a session can detect a duplicate prepare that arrives after the transaction ended.
         if not caller.dispatcher.has_sessions:

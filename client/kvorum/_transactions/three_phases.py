@@ -2,7 +2,7 @@
 
 The commit has these phases:
 
-1. Prepare: every Raft group in the transaction validates its reads and locks its keys.
+1. Prepare: every group in the transaction validates its reads and locks its keys.
 2. Pre-commit: every group records that all groups have prepared. Once all groups have done so,
    the transaction is committed.
 3. Decide: the groups apply the writes and release the locks.
@@ -52,13 +52,9 @@ class ThreePhaseCoordinator:
         self.phase = Phase.PREPARE
 
     def messages(self) -> dict[int, Submission]:
-        """Return the commands to send in the current phase of the three-phase commit, keyed by the
-        Raft group that receives them.
-
-        The commands are `Prepare` in the first phase and `PreCommit` in the second. After that, the
-        result is empty.
-        """
-        identity, participants = self._identity, sorted(self._parts)
+        """Return the commands of the current phase, by group."""
+        identity = self._identity
+        participants = sorted(self._parts)
         match self.phase:
             case Phase.PREPARE:
                 return {
@@ -74,9 +70,7 @@ class ThreePhaseCoordinator:
                 return {}
 
     def answered(self, responses: Answers) -> None:
-        """Process the groups' `responses` to the current phase of the three-phase commit, and
-        advance to the next phase. Raise if the commit failed or its outcome cannot be determined.
-        """
+        """Advance to the next phase. Raise if the commit failed or its outcome is unknown."""
         errors = [response for response in responses.values() if isinstance(response, KvorumError)]
         if self.phase is Phase.PREPARE:
             for error in errors:
@@ -97,12 +91,10 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the final message of this three-phase commit, or None if the message cannot be
-        chosen safely.
+        """Return the decision to send to the primary.
 
-        The message is a commit request if every participating Raft group has confirmed the
-        pre-commit phase. It is an abort request if the pre-commit phase never started. Otherwise
-        the result is None.
+        It is a commit if all groups have pre-committed, and an abort if the pre-commit never
+        started. Otherwise the groups must decide, and the result is None.
         """
         if self.phase in (Phase.PRE_COMMIT, Phase.DROPPED):
             return None
@@ -113,9 +105,7 @@ class ThreePhaseCoordinator:
         )
 
     def late(self) -> KvorumError:
-        """Return the error to raise when a three-phase commit runs out of time: `DeadlineExceeded`
-        in the prepare phase, and `UnknownOutcome` after it.
-        """
+        """Return the error for a commit that has missed its deadline."""
         if self.phase is Phase.PREPARE:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)

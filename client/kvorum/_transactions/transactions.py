@@ -152,9 +152,7 @@ class Transaction:
         self._returned: list[Completion] = [] if retries is None else retries.returned_jobs
         """The jobs that this or an earlier attempt has failed to finish."""
         self._attempted: dict[int, TransactionPart] = {}
-        """The reads and writes that this transaction tried to commit, by Raft group. Empty until
-        the commit starts.
-        """
+        """The reads and writes by group. Empty until the commit starts."""
         self._is_repeated = is_repeated
         """Whether the caller reruns the transaction after a conflict."""
         self._is_entered = False
@@ -163,7 +161,8 @@ class Transaction:
         self._identity: TransactionId | None = None
 
     def __repr__(self) -> str:
-        return f"<Transaction of {len(self._parts.writes)} writes{' (over)' * self._is_over}>"
+        state = " (over)" if self._is_over else ""
+        return f"<Transaction of {len(self._parts.writes)} writes{state}>"
 
     @property
     def id(self) -> str:
@@ -182,9 +181,8 @@ class Transaction:
 
     @property
     def _timeout(self) -> float:
-        """The timeout in seconds for this transaction's next request. With automatic retries, this
-        is the time left for all attempts together. Otherwise it is the transaction's configured
-        timeout.
+        """The seconds for the next request. Under `run_transaction`, all attempts share one
+        deadline.
         """
         if self._retries is None:
             return self._timeout_max
@@ -220,7 +218,8 @@ class Transaction:
         group = table.group_of(name)
         while True:
             query = Query()
-            query.get.key, query.get.revision = name, self._parts.revision_of(group)
+            query.get.key = name
+            query.get.revision = self._parts.revision_of(group)
             revision, item = await self._read(group, query, GET_AT)
             if query.get.revision or self._parts.agree(group, revision):
                 return self._parts.remember(name, item)
@@ -243,10 +242,13 @@ class Transaction:
         """
         self._check_open()
         warn_if_string(keys, "keys")
-        caller, parts, unread = self._caller, self._parts, []
+        caller = self._caller
+        parts = self._parts
+        unread = []
         items: dict[bytes, Item | None] = dict.fromkeys(map(as_key, keys))
         for name in items:
-            if isinstance(write := parts.writes.get(name), (Put, Delete)):
+            write = parts.writes.get(name)
+            if isinstance(write, (Put, Delete)):
                 items[name] = written_item(name, write, None)
             else:
                 unread.append(name)
@@ -257,7 +259,10 @@ class Transaction:
             query.get.key, query.get.revision = read
             return caller.start_query(caller.route(table, read[0]), query, GET_AT, self._timeout)
 
-        while reads := [(name, parts.revision_of(table.group_of(name))) for name in unread]:
+        # The first reads of a group can return different revisions. Those that differ from the
+        # snapshot are repeated at its revision.
+        while unread:
+            reads = [(name, parts.revision_of(table.group_of(name))) for name in unread]
             try:
                 results = await caller.finish_each(start, reads)
             except Compacted as error:
@@ -310,7 +315,8 @@ class Transaction:
         if limit < 0:
             raise InvalidRequest(f"limit must be at least 0, not {limit}; 0 means no limit")
         query = Query()
-        query.range.key, query.range.range_end, query.range.reverse = key, range_end, reverse
+        query.range.key, query.range.range_end = key, range_end
+        query.range.reverse = reverse
         query.range.limit = min(limit, PAGE_ITEMS) or PAGE_ITEMS
 
         async def pages() -> AsyncIterator[Iterable[Item]]:
@@ -332,9 +338,7 @@ class Transaction:
                 return page
 
     async def _read(self, group: int, query: Query, decoder: Decoder[T]) -> T:
-        """Send a transaction's read to the leader of `group`. Raise `Conflict` if the revision at
-        which the transaction reads has been compacted.
-        """
+        """Send an optimistic read. Raise `Conflict` if the snapshot has been compacted."""
         query.consistency = Query.OPTIMISTIC
         route = self._caller.dispatcher.route(group)
         try:
@@ -376,11 +380,12 @@ class Transaction:
             assert (await kv.get("color")).value == b"red"
         """
         name = as_key(key)
-        if (lease is not None) + (ttl is not None) + bool(keep_ttl) > 1:
+        if [lease is not None, ttl is not None, bool(keep_ttl)].count(True) > 1:
             raise InvalidRequest("give only one of keep_ttl, lease and ttl")
         if ttl is not None:
-            as_ttl_ms(ttl)
-        if (lease := asynchronous(lease)) is not None:
+            as_ttl_ms(ttl)  # reject an invalid value now instead of at the commit
+        lease = asynchronous(lease)
+        if lease is not None:
             as_int64(index(lease), "lease")
         if keep_ttl is None and lease is None and ttl is None and name in self._parts.expiring:
             warn_application(
@@ -444,7 +449,7 @@ class Transaction:
         """
         name = as_key(key)
         if ttl is not None:
-            as_ttl_ms(ttl)
+            as_ttl_ms(ttl)  # reject an invalid value now instead of at the commit
         self._write(name, ExpiringIncrement(name, as_int64(by, "by"), minimum, maximum, ttl))
 
     def enqueue(
@@ -510,6 +515,7 @@ class Transaction:
         self._expect_commit(key[:60])
 
     def _expect_commit(self, written: object) -> None:
+        """Arrange a warning in case the transaction is garbage collected without being entered."""
         if not self._is_entered and self._warning is None:
             message = (
                 f"the transaction that writes {written!r} was never committed, so its writes were "
@@ -549,6 +555,7 @@ class Transaction:
         try:
             await self._conclude()
         except UnknownOutcome as failure:
+            # The transaction may still commit, so it stays counted in `Completion.transactions`.
             for completion in self._completions:
                 completion.failure = failure
             raise
@@ -574,8 +581,10 @@ class Transaction:
             completion.failure = failure
 
     async def _conclude(self) -> None:
+        """End a transaction whose block has raised no exception."""
         if self._parts.is_empty and not self._fences:
             return
+        # Without `run_transaction`, only the commit is retried; see `RANDOM_RETRIES_OF_READS`.
         is_blind = not self._parts.has_reads
         retries = self._retries or Retries(self._caller, self._timeout, may_reserve=is_blind)
         try:
@@ -620,16 +629,18 @@ class Transaction:
                 )
 
     async def _check_fences(self) -> None:
-        if self._fences and (loss := await find_loss(self._caller, self._fences, self._timeout)):
+        if not self._fences:
+            return
+        if loss := await find_loss(self._caller, self._fences, self._timeout):
             raise loss from None
 
     async def _end(self, retries: Retries) -> None:
-        """Commit the transaction's writes. For a read-only transaction, verify instead that the
-        reads are consistent.
+        """Commit the writes, or validate the reads if there are no writes.
 
-        Raise `Locked` if another transaction has locked a key and waiting does not help.
+        After `Locked`, retry for as long as that can help.
         """
-        loop, budget = asyncio.get_running_loop(), retries.budget
+        loop = asyncio.get_running_loop()
+        budget = retries.budget
         table = await self._caller.table("transaction", self._timeout)
         check_cluster(self._caller, self._fences)
         appends = await appends_of(self._caller, self._parts.jobs, self._timeout)
@@ -661,11 +672,9 @@ class Transaction:
                 must_read_again = (
                     self._is_repeated and self._parts.has_writes and self._parts.has_reads
                 )
-                if (
-                    not isinstance(error, Locked)
-                    or must_read_again
-                    or not await retries.wait(parts, error)
-                ):
+                if must_read_again or not isinstance(error, Locked):
+                    raise
+                if not await retries.wait(parts, error):
                     raise
 
     def _check_level(self) -> None:
@@ -684,11 +693,9 @@ class Transaction:
             raise Unavailable(f"could not grant a lease; nothing was written: {error}") from error
 
     async def _validate(self, parts: dict[int, TransactionPart], deadline: float) -> None:
-        """Verify that this transaction's reads form a consistent snapshot across Raft groups. Raise
-        `Conflict` if a key that it read has changed, or `Locked` if another transaction has locked
-        one.
-        """
-        calls, seconds = [], max(0.0, deadline - asyncio.get_running_loop().time())
+        """Raise `Conflict` if a read has changed, or `Locked` if a transaction has locked it."""
+        calls = []
+        seconds = max(0.0, deadline - asyncio.get_running_loop().time())
         for group, part in parts.items():
             query = Query()
             query.validate.part.CopyFrom(part)
@@ -699,7 +706,8 @@ class Transaction:
     async def _commit(self, parts: dict[int, TransactionPart], retries: Retries) -> None:
         """Make one commit attempt, with a new transaction id."""
         deadline = retries.budget.deadline
-        clock, primary = self._caller.environment.clock, primary_of(parts)
+        clock = self._caller.environment.clock
+        primary = primary_of(parts)
         until = clock() + deadline - asyncio.get_running_loop().time()
         self._identity = await new_identity(self._caller, primary, deadline, retries.ticket)
         # A single group commits in one step, which the 2PC coordinator does.
@@ -727,9 +735,7 @@ def _too_old(error: Compacted) -> Conflict:
 
 
 def _check_sizes(parts: Mapping[int, TransactionPart]) -> None:
-    """Raise `LimitExceeded` if a transaction's reads and writes in any one partition exceed the
-    request size limit. This check runs before any key is locked.
-    """
+    """Reject an oversized part before any key is locked."""
     size = max((part.ByteSize() for part in parts.values()), default=0)
     if size > REQUEST_BYTES_MAX:
         raise LimitExceeded(
