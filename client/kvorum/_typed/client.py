@@ -210,7 +210,8 @@ class TypedClient(Generic[T]):
             item = await kv.typed(JSON).update("hosts", lambda hosts: [*(hosts or []), "db1"])
             assert item.value == ["db1"]
         """
-        codec, name = self._codec, as_key(key)
+        codec = self._codec
+        name = as_key(key)
 
         async def change(old: bytes | None) -> Bytes | None:
             result = function(None if old is None else decode_value(name, old, codec.decode))

@@ -103,9 +103,6 @@ class TypedItem(Generic[T]):
 
 
 def typed_item(raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
-    """Wrap an `Item` in a `TypedItem`, which decodes the value with `codec`. Return None if `raw`
-    is None.
-    """
     return None if raw is None else TypedItem(raw, codec)
 
 

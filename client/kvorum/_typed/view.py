@@ -54,11 +54,13 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
         if item is None or item.raw is not raw:
             if len(self._decoded) > 2 * len(self._view):  # most entries are of deleted keys
                 self._decoded = {}
-            item = self._decoded[raw.key] = TypedItem(raw, self._codec)
+            item = TypedItem(raw, self._codec)
+            self._decoded[raw.key] = item
         return item
 
     def _snapshot(self) -> dict[bytes, TypedItem[T]]:
-        return {key: self._typed(raw) for key, raw in self._view._readable_items().copy().items()}
+        items = self._view._readable_items().copy()  # the event loop's thread may change the view
+        return {key: self._typed(raw) for key, raw in items.items()}
 
     @property
     def revision(self) -> int:
@@ -67,15 +69,15 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
 
     @property
     def stale_for(self) -> float:
-        """The seconds since this view (a local copy of a key range) last received a message from
-        the cluster. A large value means that the copy may be out of date.
+        """The seconds since the view last received a message from the cluster. A large value means
+        that it may be out of date.
         """
         return self._view.stale_for
 
     @property
     def reloads(self) -> int:
-        """The number of times that this view (a local copy of a key range) had to read all its keys
-        again, because the cluster had compacted changes that the view had not received yet.
+        """How often the view had to read all its keys again, because the cluster had compacted
+        changes that it had not received yet.
         """
         return self._view.reloads
 
@@ -99,8 +101,7 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
         await self._view.wait_for(revision, timeout=timeout)
 
     def changes(self) -> AsyncIterator[int]:
-        """Yield the revision of this view (a local copy of a key range), first immediately and then
-        whenever the view has changed.
+        """Yield the view's revision, first immediately and then whenever the view has changed.
 
         Example::
 

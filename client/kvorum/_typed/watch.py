@@ -66,10 +66,7 @@ class TypedWatch(Generic[T]):
         return None if event is None else TypedEvent(event, self._codec)
 
     async def present(self) -> AsyncIterator[TypedEvent[T]]:
-        """Iterate over the initial contents of the watched range.
-
-        Yield one `"put"` event for each key that existed when the watch started, in key order, and
-        then stop.
+        """Iterate over the keys that exist when the watch starts, as `"put"` events in key order.
 
         Example::
 
@@ -82,9 +79,7 @@ class TypedWatch(Generic[T]):
 
     @property
     def places(self) -> dict[int, int]:
-        """A dict from each watched Raft group to the revision at which this watch would resume.
-        Pass the dict as `from_revision` to a new watch to continue from there.
-        """
+        """The revision at which to resume, by partition number. Pass it as `from_revision`."""
         return self._watch.places
 
     @property
