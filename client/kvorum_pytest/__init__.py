@@ -145,9 +145,7 @@ def kvorum_node(request: pytest.FixtureRequest, kvorum_session_node: Cluster) ->
 
 @pytest.fixture
 def kvorum_namespace(kvorum_node: Cluster) -> Iterator[str]:
-    """A fixture that gives the test a new, empty namespace (key prefix) on the node that all tests
-    share. It also sets the environment variable KVORUM_NAMESPACE to that namespace.
-    """
+    """A new, empty namespace (key prefix) on the shared node. KVORUM_NAMESPACE is set to it."""
     namespace = f"test-{os.urandom(6).hex()}"
     with pytest.MonkeyPatch.context() as environment:
         environment.setenv("KVORUM_NAMESPACE", namespace)

@@ -21,9 +21,7 @@ class IsolatedAsyncClient(AsyncClient):
 
 
 class IsolatedClient(Client):
-    """A blocking `Client` that ignores environment variables. It wraps an asyncio client; closing
-    the wrapper closes both.
-    """
+    """A blocking `Client` that wraps and owns an `IsolatedAsyncClient`."""
 
     def __init__(self, client: IsolatedAsyncClient) -> None:
         self._wrap(client)
@@ -39,7 +37,6 @@ def probe_client(endpoints: str, timeout: float) -> Client:
 
 
 def close_from_sync_code(client: AsyncClient) -> None:
-    """Close an asyncio client from synchronous code."""
     close_on_own_loop(client._caller.connections, client.close)
 
 

@@ -58,11 +58,8 @@ class Cluster:
             process_group = stack.enter_context(watchdog(directory))
             ports = reserve_ports(nodes, stack)
             addresses = {f"n{number}": f"{HOST}:{port}" for number, port in enumerate(ports, 1)}
-            arguments = [
-                *("--initial-cluster", ",".join(map("=".join, addresses.items()))),
-                *("--partitions", str(partitions)),
-                *options,
-            ]
+            members = ",".join(f"{name}={address}" for name, address in addresses.items())
+            arguments = ["--initial-cluster", members, "--partitions", str(partitions), *options]
             self.nodes = tuple(
                 Node(name, address, directory, arguments, process_group)
                 for name, address in addresses.items()
@@ -137,16 +134,15 @@ class Cluster:
         return leader
 
     def _find_leader(self, group: int) -> Node | None:
-        replicas = [
-            (node, replica)
-            for node in self.nodes
-            if (status := node._status()) is not None
-            for replica in status.groups
-            if replica.group == group
-        ]
+        replicas = []
+        for node in self.nodes:
+            status = node._status()
+            if status is not None:
+                replicas += [(node, replica) for replica in status.groups if replica.group == group]
+        latest_term = max((replica.term for _, replica in replicas), default=0)
         for node, replica in replicas:
             # A node that has just resumed may still report that it leads, in an outdated term.
-            if replica.role == "leader" and all(one.term <= replica.term for _, one in replicas):
+            if replica.role == "leader" and replica.term == latest_term:
                 return node
         return None
 

@@ -14,9 +14,7 @@ from kvorum.testing._clients import probe_client
 from kvorum_proto.clock import boot_time
 
 WAIT_SECONDS = 60.0
-"""The timeout for a test node to start or stop, and for a test cluster to elect its leaders. It is
-long because test machines are often overloaded.
-"""
+"""The timeout for starts, stops and elections. It is long because test machines are often busy."""
 POLL_SECONDS = 0.02
 STATUS_SECONDS = 1.0
 LOG_LINES_SHOWN = 50
@@ -52,7 +50,9 @@ class Node:
         self._final_log: str | None = None
 
     def __repr__(self) -> str:
-        state = "paused" if self.paused else "running" if self.running else "stopped"
+        state = "running" if self.running else "stopped"
+        if self.paused:
+            state = "paused"
         return f"<Node {self.name} at {self.address}, {state}>"
 
     @property
@@ -102,7 +102,7 @@ class Node:
         if self._process is None:
             return
         self._process.terminate()
-        self._process.send_signal(signal.SIGCONT)
+        self._process.send_signal(signal.SIGCONT)  # a paused process cannot handle SIGTERM
         self._paused = False
         try:
             self._process.wait(WAIT_SECONDS)
@@ -194,11 +194,7 @@ class Node:
         return None
 
     def _close(self) -> None:
-        """Kill the node's process, and prevent it from being restarted.
-
-        Copy the process's log output into this object, so that `log` still works after the log file
-        is deleted.
-        """
+        """Kill the node permanently, and keep its log in memory before the file is deleted."""
         self.kill()
         self._final_log = self.log
 

@@ -30,7 +30,7 @@ def reserve_ports(count: int, reservations: ExitStack) -> range:
                 attempt.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, port))
                 with socket.socket() as probe:
                     probe.bind((HOST, port))
-            for _ in ports[1:]:
+            for _ in ports[1:]:  # the next call starts after these ports
                 next(_offsets)
             reservations.push(attempt.pop_all())
             return ports

@@ -37,11 +37,13 @@ def redirect_clients(endpoints: str) -> Iterator[None]:
     finally:
         default_clients.redirects.pop()
         for caller, new_caller in list(default_clients.callers.items()):
-            # A client that was created in the block moves to the enclosing block's cluster.
+            # An earlier client gets its connections back. A client that was created in the block
+            # moves to the enclosing block's cluster, if there is one.
             if caller in earlier or default_clients.redirects:
                 spare = earlier.get(caller) or new_caller()
                 if caller.connections.unusable is None:
                     _swap_connections(caller, spare)
+                # After the swap, `spare` has the connections to this block's cluster.
                 close_on_own_loop(spare.connections, spare.connections.close)
 
 

@@ -18,7 +18,8 @@ def rolled_back(kv: Client) -> Iterator[None]:
 
     Unlike `Client.revert`, this includes the keys of recipes and does not depend on the history.
     """
-    items, leases = _all_items(kv), _lease_ids(kv)
+    items = _all_items(kv)
+    leases = _lease_ids(kv)
     yield
     found = _all_items(kv)
     for key, item in items.items():

@@ -20,8 +20,7 @@ POLL_SECONDS = 0.2
 
 @contextmanager
 def watchdog(directory: Path) -> Iterator[int]:
-    """Run a helper process during a `with` block, to clean up a test cluster if the current process
-    dies. Yield the helper's process group ID.
+    """Run the watchdog during the block, and yield the id of its process group.
 
     Every process in that group is killed when the block ends. If the current process dies inside
     the block, the watchdog kills them and also deletes `directory`.
@@ -39,9 +38,7 @@ def watchdog(directory: Path) -> Iterator[int]:
 
 
 def _clean_up_after(parent: int, directory: str) -> None:
-    """Wait until the parent process exits, then kill the current process group and delete
-    `directory`. `parent` is the parent's process ID.
-    """
+    """Wait until `parent` exits, then kill this process group and delete `directory`."""
     # When the parent dies, the kernel sends SIGHUP to the group if a node in it is paused.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     # The pipe alone is not enough, because a forked child of the parent may keep it open.
