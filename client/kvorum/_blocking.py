@@ -54,10 +54,10 @@ W = TypeVar("W")
 
 
 class Blocking(Generic[A_co]):
-    """Base class of the wrappers that give an async SDK object a blocking interface."""
+    """The base class of twins."""
 
     _has_owner = False
-    """Whether the object is a lock, whose methods depend on the caller."""
+    """Whether the object is a lock, whose methods depend on the calling thread or task."""
 
     def __init__(self, original: A_co, thread: LoopThread) -> None:
         self._original = original
@@ -89,6 +89,7 @@ class Blocking(Generic[A_co]):
         return local
 
     def _holder(self) -> Self:
+        """Return the twin that was acquired or entered last, in this process or in its parent."""
         return self if self._active is None else cast("Self", self._active)
 
     def _state(self) -> Self:
@@ -120,9 +121,7 @@ class Blocking(Generic[A_co]):
 
 
 def asynchronous(given: A | Blocking[A]) -> A:
-    """Unwrap a blocking SDK object and return its asyncio counterpart, such as the `Lock` of a
-    `BlockingLock`. Return any other argument unchanged.
-    """
+    """Return the async object of a twin, and any other argument unchanged."""
     return given._state()._original if isinstance(given, Blocking) else given
 
 
@@ -133,6 +132,7 @@ Twin = Callable[[B, LoopThread], W]
 
 
 def _for_loop(argument: object) -> object:
+    """Wrap a callback so that it runs in the calling thread. Return other arguments unchanged."""
     # A lock is callable because it is a decorator, but it is not a callback.
     if callable(argument) and not hasattr(type(argument), "fence"):
         return in_caller(argument)
@@ -145,11 +145,9 @@ def _derived(
     *,
     acquires: bool = False,
 ) -> Any:
-    """Wrap `method` of an asyncio class for use in a blocking class, such as `BlockingLock`.
+    """Return a twin's version of `method`, with the same name, signature and docstring.
 
-    The new method has the name, signature and docstring of `method`. It calls `run(self, call)`,
-    where `call` is `method` with all arguments bound. Any callback among the arguments runs in the
-    application's thread, not in the event loop's thread.
+    The result calls `run(self, call)`, where `call` is `method` with all arguments bound.
     """
 
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -168,15 +166,11 @@ def blocking(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, B]], twin: Twin[B, W]
 ) -> Method[A, P, W]: ...
 def blocking(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """Create a blocking version of the coroutine method `method`.
-
-    If `method` returns an asyncio object, pass that object's blocking wrapper class as `twin`. The
-    new method then returns an instance of `twin`.
-    """
+    """Expose a coroutine method. If `twin` is given, wrap the result in that class."""
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
-        answer = self._thread.run(call)
-        return answer if twin is None else twin(answer, self._thread)
+        result = self._thread.run(call)
+        return result if twin is None else twin(result, self._thread)
 
     return _derived(method, run)
 
@@ -185,11 +179,10 @@ def acquiring(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
     release: Callable[[A], Coroutine[Any, Any, object]],
 ) -> Method[A, P, T]:
-    """Create a blocking version of an async `method` that acquires a resource, such as a lock.
+    """Expose a coroutine method that acquires a resource, such as a lock.
 
-    If an interrupt such as Ctrl-C arrives after the acquisition, call `release` so that the
-    resource does not leak. `release` is not called if `method` returned False, which means that it
-    acquired nothing.
+    If an interrupt arrives after the acquisition, `release` is called so that the resource does not
+    leak. It is not called if `method` returned False, which means that it acquired nothing.
     """
 
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
@@ -200,10 +193,10 @@ def acquiring(
 
 
 def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Method[A, P, T]:
-    """Create a blocking version of an async `method` that releases a resource, such as a lock.
+    """Expose a coroutine method that releases a resource, such as a lock.
 
-    After an interrupt such as Ctrl-C, the blocking version still waits for the release to finish. A
-    second interrupt ends that wait.
+    After an interrupt, the call still waits for the release to finish. A second interrupt ends that
+    wait.
     """
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -221,11 +214,12 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
             self._thread.wait(pending)
             return pending.answer()
         except BaseException as failure:
+            # An interrupt can arrive before the release was created or posted, so do both here.
             if pending is None:
                 pending = self._thread.call(self._bind(method, args, kwargs))
             if not pending.is_over:
                 try:
-                    # must be the first call; see `LoopThread.run`
+                    # This must be the first call, as in `LoopThread.run`.
                     self._thread.posted.put(pending.begin)
                     with suppress(KvorumError, RuntimeError):  # the same error as above
                         self._thread.wait(pending)
@@ -245,18 +239,14 @@ def plain(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]: ...
 @overload
 def plain(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]: ...
 def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """Expose an ordinary (non-async) method of an asyncio SDK class on that class's blocking
-    wrapper.
-
-    The wrapper calls `method` in the event loop's thread and waits for the result.
-    """
+    """Expose a method that is not a coroutine, but must run in the event loop's thread."""
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
         async def awaited() -> Any:
             return call()
 
-        answer = self._thread.run(awaited)
-        return answer if twin is None else twin(answer, self._thread)
+        result = self._thread.run(awaited)
+        return result if twin is None else twin(result, self._thread)
 
     return _derived(method, run)
 
@@ -287,9 +277,7 @@ def factory(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[
 
 
 def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A, P, Iterator[T]]:
-    """Create a blocking version of `method`, which returns an async iterator. The blocking version
-    returns an ordinary iterator over the same items.
-    """
+    """Expose a method that returns an async iterator, as one that returns an ordinary iterator."""
     derived: Method[A, P, Iterator[T]] = _derived(
         method, lambda self, call: BlockingIterator(call(), self._thread)
     )
@@ -297,9 +285,7 @@ def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A
 
 
 class Attribute(Protocol[T_co]):
-    """A protocol for type checkers that describes a read-only property of a blocking wrapper. The
-    type parameter is the type of the property's value.
-    """
+    """The static type of a twin's read-only property."""
 
     def __get__(self, twin: object, kind: type | None = None, /) -> T_co: ...
 
@@ -311,13 +297,9 @@ def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
 def attribute(of: Callable[[A], B], twin: Twin[B, W]) -> Attribute[W]: ...
 def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
-    """Return a property for a class of the synchronous client API. The property reads its value
-    from the async object that the class wraps.
+    """Expose the property `of`. If `twin` is given, wrap the value in that class.
 
-    `of` is the property of the async class. Its getter must not modify anything or wait, because it
-    runs in the application's thread.
-
-    If the value also needs a synchronous wrapper, pass that wrapper's class as `twin`.
+    The getter must neither modify anything nor wait, because it runs in the application's thread.
     """
 
     def read(self: Blocking[Any]) -> Any:
@@ -332,19 +314,16 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
 
 
 class _Block:
-    """The state of one `with` statement in the synchronous client API: whether the statement has
-    been entered, and whether it has been exited.
+    """The state of one `with` statement on a twin.
 
-    The synchronous API implements `with` by running the `__aenter__` and `__aexit__` methods of an
-    async context manager on a background thread. This state ensures that `__aexit__` runs exactly
-    once, even if a signal such as Ctrl-C interrupts the statement.
+    It ensures that `__aexit__` runs exactly once, even if a signal interrupts the statement.
     """
 
-    __slots__ = ("dropped", "has_entered", "has_left", "process", "where")
+    __slots__ = ("dropped", "has_entered", "has_left", "process", "twin_id")
 
-    def __init__(self, where: object) -> None:
-        self.where = id(where)
-        self.process = None if isinstance(where, Reopening) else current_process()
+    def __init__(self, twin: object) -> None:
+        self.twin_id = id(twin)
+        self.process = None if isinstance(twin, Reopening) else current_process()
         """The only process that may exit the block, if there is one."""
         self.has_entered = False
         self.has_left = False
@@ -352,18 +331,11 @@ class _Block:
 
 
 _entering = threading.local()
-"""Thread-local storage for the `with` statement that the thread is about to enter.
-
-The `_Exit` descriptor stores a record of the statement here, and `BlockingContext.__enter__` reads
-that record.
-"""
+"""Passes the thread's next `_Block` from `_Exit` to `BlockingContext.__enter__`."""
 
 
 def _interrupted() -> tuple[type[BaseException], BaseException, None]:
-    """Return the `(type, exception, traceback)` arguments with which to call `__aexit__` after a
-    signal has interrupted a blocking `__enter__` or `__exit__`. The exception is a
-    `CancelledError`.
-    """
+    """Return the arguments for `__aexit__` after a signal interrupted `__enter__` or `__exit__`."""
     error = asyncio.CancelledError("interrupted by a signal")
     return type(error), error, None
 
@@ -373,7 +345,8 @@ async def _leave(
 ) -> bool | None:
     if block.has_left:
         return None
-    block.has_left, block.dropped = True, None
+    block.has_left = True
+    block.dropped = None
     if block.process not in (None, current_process()):
         raise ClientClosed(INHERITED)
     return await original.__aexit__(*error)
@@ -385,7 +358,8 @@ async def _leave_without_with(
     return await original.__aexit__(*error)
 
 
-_exit, _exit_without_with = releasing(_leave), releasing(_leave_without_with)
+_exit = releasing(_leave)
+_exit_without_with = releasing(_leave_without_with)
 
 
 class _Exit:
@@ -415,14 +389,15 @@ class _Exit:
 
 
 class BlockingContext(Blocking[C_co]):
-    """The blocking wrapper for an async context manager."""
+    """The twin of an async context manager."""
 
     def _state(self) -> Self:
-        return self._holder()  # a hold of the parent counts as lost, and keeps its token
+        # In a forked child, an inherited lock reports that it is lost, and keeps its token.
+        return self._holder()
 
     def __enter__(self) -> Self:
         block = getattr(_entering, "block", None)
-        if block is None or block.where != id(self):
+        if block is None or block.twin_id != id(self):
             block = _Block(self)  # entered without a `with` statement
 
         local = self._activate()
@@ -434,7 +409,7 @@ class BlockingContext(Blocking[C_co]):
             entered = await original.__aenter__()
             if not self._has_owner or entered is original:
                 return self
-            twin = type(self)(entered, local._thread)  # a lock's copy for this block
+            twin = type(self)(entered, local._thread)  # a lock returned a copy for this block
             twin._remake = self._remake
             return twin
 
@@ -450,9 +425,7 @@ class BlockingContext(Blocking[C_co]):
             error: BaseException | None,
             traceback: TracebackType | None,
         ) -> bool | None:
-            """Exit the `with` block. This declaration is only for type checkers; a descriptor
-            provides the method at run time.
-            """
+            """Only for type checkers. `_Exit` provides the method at run time."""
 
     else:
         __exit__ = _Exit()
@@ -481,11 +454,12 @@ class Reopening(BlockingContext[C_co]):
         return self._holder()
 
     def _local(self) -> Self:
-        self._state()
+        self._state()  # enters the view again in a forked child
         return super()._local()
 
     def _release_inherited(self) -> bool:
-        if is_inherited := self._thread.process != current_process():
+        is_inherited = self._thread.process != current_process()
+        if is_inherited:
             self._mark_closed()
         return is_inherited
 
@@ -544,7 +518,7 @@ class BlockingIterator(Iterator[T]):
 
     def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:
         self._pending: dict[str, LoopCall[Iterable[T] | None]] = {}
-        """A dict that is either empty or maps "page" to the pending request for the next page.
+        """Empty, or the pending request for the next page under the key "page".
 
         The request is kept after a `KeyboardInterrupt`, so that no items are lost if the iteration
         continues.
@@ -560,10 +534,7 @@ class BlockingIterator(Iterator[T]):
             self._fetch_page()
 
     def _fetch_page(self) -> None:
-        """Fetch the next page of items from the wrapped async iterator.
-
-        Several threads may wait for the same fetch.
-        """
+        """Fetch the next page. Several threads may wait for the same fetch."""
         original = self._original
         if original is None:
             raise StopIteration
@@ -574,14 +545,16 @@ class BlockingIterator(Iterator[T]):
         if page is None:
             raise StopIteration
         items = iter(page)
-        # no calls here either, for the same reason
+        # Only the first waiting thread installs the page. There are no calls from here on, because
+        # a signal could interrupt them and lose the page.
         if "page" in self._pending and self._pending["page"] is pending:
             self._items = items
             del self._pending["page"]
 
     def close(self) -> None:
         """Stop the iteration early."""
-        self._items, self._original = iter(()), None
+        self._items = iter(())
+        self._original = None
         self._cancel_fetch()
 
     def __del__(self) -> None:

@@ -5,7 +5,7 @@ coroutine of the same name to that loop and waits for the result. The wrappers i
 preserve the signatures for editors and type checkers.
 """
 
-import encodings.idna  # noqa: F401 - see `Client._wrap`
+import encodings.idna  # noqa: F401 - imported early for the reason given in `Client._wrap`
 import importlib
 import os
 from collections.abc import Sequence
@@ -213,6 +213,7 @@ class Client(Blocking[AsyncClient]):
 
 
 def _copy_of(client: AsyncClient, thread: LoopThread) -> Client:
+    """Return a new `Client` with the settings of `client`, for a forked child."""
     copy = object.__new__(Client)
     copy._wrap(client._copy())
     copy._thread.warns_if_dropped = thread.warns_if_dropped

@@ -64,8 +64,8 @@ SECURITY_VARIABLES = (
 
 
 @dataclass(frozen=True, slots=True)
-class _Target:
-    """The cluster that a client connects to."""
+class _ClusterAddress:
+    """Where a client finds its cluster, and how it verifies the nodes."""
 
     endpoints: tuple[Endpoint, ...]
     cluster_id: bytes = b""
@@ -181,19 +181,24 @@ class AsyncClient(
     ) -> None:
         timeout = as_seconds(timeout)
         _check_options(timeout, balancing, transport)
-        cluster_id = _parse_cluster_id(cluster_id) if isinstance(cluster_id, str) else cluster_id
+        if isinstance(cluster_id, str):
+            cluster_id = _parse_cluster_id(cluster_id)
         if endpoints is None and default_clients.redirects:
-            # The certificate and password files need not exist where the tests run.
-            target, login = _Target(default_clients.redirects[-1]), None
+            # The pytest plugin redirects this client to a test node. The TLS and login settings are
+            # not read, because their files need not exist where the tests run.
+            target = _ClusterAddress(default_clients.redirects[-1])
+            login = None
         else:
             for warning in variable_warnings(self._variables, SECURITY_VARIABLES):
                 warn_application(warning)
             parsed = endpoints_of(endpoints, self._variables)
-            target = _Target(parsed, cluster_id or b"", tls_of(tls, self._variables))
+            target = _ClusterAddress(parsed, cluster_id or b"", tls_of(tls, self._variables))
             login = login_of(user, password, token, self._variables, password_file)
-        caller_type, environment, seconds = self._caller_type(namespace), self._environment, timeout
+        caller_type = self._caller_type(namespace)
+        environment = self._environment
+        seconds = timeout
 
-        def caller_for(target: _Target, login: Login | None) -> Caller:
+        def caller_for(target: _ClusterAddress, login: Login | None) -> Caller:
             relays = Relays()
             caller = caller_type(
                 target.endpoints,
@@ -210,7 +215,7 @@ class AsyncClient(
             return caller
 
         def redirected_caller() -> Caller:
-            return caller_for(_Target(default_clients.redirects[-1]), None)
+            return caller_for(_ClusterAddress(default_clients.redirects[-1]), None)
 
         def new_caller(login: Login | None) -> Caller:
             if endpoints is not None:
@@ -220,7 +225,8 @@ class AsyncClient(
             return caller
 
         super().__init__(new_caller(login))
-        self._new_caller, self._transport = new_caller, transport
+        self._new_caller = new_caller
+        self._transport = transport
 
     def _copy(self) -> Self:
         """Return an unconnected client with these settings. No variable or file is read again."""
@@ -229,9 +235,11 @@ class AsyncClient(
                 "gRPC does not work in a child if it was in use before the fork; make the first "
                 "call after the fork, or use transport 'frames'"
             )
-        copy, login = object.__new__(type(self)), self._caller.environment.login
-        KeyValue.__init__(copy, self._new_caller(login and login.copy()))
-        copy._new_caller, copy._transport = self._new_caller, self._transport
+        copy = object.__new__(type(self))
+        login = self._caller.environment.login
+        KeyValue.__init__(copy, self._new_caller(None if login is None else login.copy()))
+        copy._new_caller = self._new_caller
+        copy._transport = self._transport
         return copy
 
     async def __aenter__(self) -> Self:
@@ -258,7 +266,7 @@ class AsyncClient(
             await kv.close()
         """
         self._caller.connections.check_loop()
-        if "_recipes" in vars(self):
+        if "_recipes" in vars(self):  # it is created on first use
             self._recipes.leases.close()
         try:
             await self._caller.connections.close()
@@ -302,10 +310,10 @@ class AsyncClient(
     def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:
         if namespace is None:
             return Caller
-        if isinstance(namespace, str) and (
-            warning := stray_character_warning(f"the namespace {namespace!r}", namespace)
-        ):
-            warn_application(warning)
+        if isinstance(namespace, str):
+            warning = stray_character_warning(f"the namespace {namespace!r}", namespace)
+            if warning:
+                warn_application(warning)
         return partial(NamespacedCaller, namespace)
 
 

@@ -215,7 +215,9 @@ class Locked(KvorumError):
     """The call timed out while waiting for a lock, or for a key that a transaction has locked."""
 
     _has_yielded = False
+    """Whether the leader rejected the request in favor of others in its lock queue."""
     _may_be_prepared = False
+    """Whether an earlier copy of the rejected prepare request may hold locks."""
 
 
 class TransactionAborted(KvorumError):
@@ -239,8 +241,7 @@ class ClientClosed(KvorumError):
 
 
 def _restore(kind: type[KvorumError], arguments: tuple[object, ...]) -> KvorumError:
-    """Create an exception of the class `kind` for unpickling, without calling its `__init__`."""
-    # `__init__` may require arguments that are not stored in the exception's `args`.
+    """Create an exception for unpickling. `__init__` may require more arguments than `args` has."""
     return kind.__new__(kind, *arguments)
 
 
@@ -299,7 +300,8 @@ def from_wire(error: wire.Error) -> KvorumError:
     if error.code == wire.CONFLICT:
         return Conflict(message, None)
     exception = _ERROR_TYPES.get(error.code, KvorumError)(message)
-    exception._code, exception._rule = error.code, rule_of(error)
+    exception._code = error.code
+    exception._rule = rule_of(error)
     if error.has_yielded and isinstance(exception, Locked):
         exception._has_yielded = True
     return exception

@@ -30,8 +30,9 @@ def is_interrupt(error: BaseException) -> bool:
             related += current.exceptions
         # An interrupt that an outer frame has caught does not count: this code is its cleanup.
         for earlier in (current.__context__, current.__cause__):
-            caught = None if earlier is None else earlier.__traceback__
-            if earlier is not None and caught is not None and caught.tb_frame in frames:
+            if earlier is None or earlier.__traceback__ is None:
+                continue
+            if earlier.__traceback__.tb_frame in frames:
                 related.append(earlier)
     return False
 

@@ -32,9 +32,7 @@ DELAY_SECONDS_MAX = 3653 * 86_400
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 UINT32_MAX = (1 << 32) - 1
 DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-"""The regular expression for a decimal integer in the format that `increment` accepts. It does not
-check that the number fits into 64 bits.
-"""
+"""The format of the integers that `increment` accepts. A match may exceed 64 bits."""
 
 TXN_DEPTH_MAX = 32
 """The client's limit on nested txns. A node could not parse a very deep txn, which would fail all
@@ -43,7 +41,7 @@ requests in its frame.
 REQUEST_BYTES_CEILING = 7 << 20
 """The limit even if `request_bytes_max` is higher, because a request must fit in one frame."""
 REQUEST_BYTES_MAX = 2 << 20
-"""The maximum request size that nodes accept."""
+"""The default of the server option `request_bytes_max`."""
 
 
 def as_bytes(value: Bytes, name: str) -> bytes:
@@ -60,7 +58,7 @@ def as_bytes(value: Bytes, name: str) -> bytes:
             )
         return value.encode() if isinstance(value, str) else bytes(value)
     is_object = name.endswith("value") and isinstance(value, (dict, list))
-    remedy = "convert it first" + (", or use kv.typed(JSON)" if is_object else "")
+    remedy = "convert it first, or use kv.typed(JSON)" if is_object else "convert it first"
     raise TypeError(f"{name} must be str or bytes, not {type(value).__name__}; {remedy}")
 
 
@@ -78,8 +76,7 @@ def as_text(value: str, name: str) -> str:
 
 
 class RecipeKey(bytes):
-    """A key or prefix in the reserved key space in which locks, queues and similar objects store
-    their state. Key validation (`as_key`) rejects reserved keys unless they have this type.
+    """A key or prefix of a recipe. `as_key` rejects reserved keys unless they have this type.
 
     >>> isinstance(RecipeKey(b"\\x00lock\\x00") + b"1", RecipeKey)
     True
@@ -92,8 +89,7 @@ class RecipeKey(bytes):
 
 
 def as_key(value: Bytes, name: str = "key") -> bytes:
-    """Convert a key or range bound to bytes. Raise `InvalidRequest` if it is in the key space that
-    is reserved for internal use.
+    """Convert a key or range bound to bytes. Raise `InvalidRequest` if it is reserved.
 
     >>> as_key("a"), as_key(RecipeKey(b"\\x00lock"))
     (b'a', b'\\x00lock')
@@ -135,8 +131,7 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tuple[bytes, bytes]:
-    """Convert a key range, given as `start` and `end` or as `prefix`, to the `(key, range_end)`
-    pair that requests use.
+    """Convert `start` and `end`, or `prefix`, to the `(key, range_end)` of a request.
 
     >>> range_of(None, None, "user/"), range_of("a", "c", None), range_of(None, None, None)
     ((b'user/', b'user0'), (b'a', b'c'), (b'\\x01', b'\\x00'))
@@ -450,8 +445,7 @@ def as_seconds(duration: Duration) -> float:
 
 
 def as_ttl_ms(ttl: Duration) -> int:
-    """Convert `ttl`, a time to live in seconds, to milliseconds. Raise `InvalidRequest` if the
-    result is below 1 or does not fit in 64 bits. The cluster enforces its own minimum and maximum.
+    """Convert `ttl` to a positive int64 of milliseconds. The cluster enforces narrower bounds.
 
     >>> as_ttl_ms(1.5)
     1500
@@ -501,9 +495,7 @@ def as_timeout(timeout: Duration) -> float:
 
 
 def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: Duration | None) -> None:
-    """Set how the key of the protobuf put request `target` expires: with `lease`, after `ttl`
-    seconds, or never if both are None. Raise `InvalidRequest` if both are given.
-    """
+    """Set the lease or the TTL of `target`. With neither, the key does not expire."""
     if lease is not None and ttl is not None:
         raise InvalidRequest("give either lease or ttl, not both")
     if lease is not None:
@@ -513,9 +505,7 @@ def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: Duration 
 
 
 def write_operation(target: wire.Operation, operation: Operation, depth: int = 1) -> None:
-    """Encode the txn operation `operation` into the protobuf message `target`. `depth` is the
-    number of txns that enclose the operation.
-    """
+    """Encode `operation` into `target`. `depth` is the number of enclosing txns."""
     match operation:
         case Put():
             target.put.key = as_key(operation.key)
@@ -529,7 +519,7 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
             target.delete.previous = operation.previous
         case DeleteRange():
             key, end = range_of(operation.start, operation.end, operation.prefix)
-            check_everything(key, end, operation.everything)
+            check_everything(key, end, operation.everything)  # the constructor has warned
             target.delete_range.key, target.delete_range.range_end = key, end
             target.delete_range.previous = operation.previous
             target.delete_range.atomic = True

@@ -74,9 +74,11 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     @contextmanager
     def _client_for(self, stored: bytes | None) -> Iterator[Client]:
         """Yield the client for calls on the key `stored`, or on all partitions if it is None."""
-        client, breaker = self.client._local(), self._breaker
+        client = self.client._local()
+        breaker = self._breaker
         if breaker.client is not client._original:  # the probes do not run in a forked child
-            breaker = self._breaker = CircuitBreaker(client._original, _PROBE_PREFIX)
+            breaker = CircuitBreaker(client._original, _PROBE_PREFIX)
+            self._breaker = breaker
         breaker.check(stored)
         try:
             with self._hiding_password():
@@ -177,7 +179,8 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the time of a window's oldest hit, and its count."""
         hits = _recent_hits(self._read(_stored(key, "moving")), expiry)
-        return min((at for at, _ in hits), default=time.time()), sum(cost for _, cost in hits)
+        oldest = min((at for at, _ in hits), default=time.time())
+        return oldest, sum(cost for _, cost in hits)
 
     # --- Sliding window counter ---
 
@@ -202,8 +205,9 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
 
     def clear_sliding_window(self, key: str, expiry: int) -> None:
         """Delete the previous and the current window."""
-        for stored in _sliding_windows(key, expiry)[:2]:
-            self._delete(stored)
+        previous, current, _ = _sliding_windows(key, expiry)
+        self._delete(previous)
+        self._delete(current)
 
 
 class _SilentAsyncClient(AsyncClient):
@@ -271,6 +275,7 @@ def _is_valid(parse: Callable[[str], object], text: str | None) -> bool:
 
 
 def _stored(key: str, window: str | int = "fixed") -> bytes:
+    """Return the kvorum key of one window of the rate limit `key`."""
     name = key.encode(errors="surrogatepass")
     if len(name) > _NAME_BYTES_MAX:  # a key can contain any text from a request
         name = name[:_NAME_BYTES_MAX] + hashlib.sha256(name).hexdigest().encode()

@@ -77,7 +77,7 @@ class Item:
 class Event:
     """A put or delete reported by a watch or by `AsyncClient.history`.
 
-    Returned by these; users do not construct it.
+    Returned by both; users do not construct it.
 
     Attributes:
         kind: `"put"` or `"delete"`.
@@ -153,9 +153,7 @@ class LevelEntry:
 
     @property
     def is_prefix(self) -> bool:
-        """Whether this entry of a key listing is a prefix shared by several keys, like a
-        subdirectory, rather than a single key.
-        """
+        """Whether this entry is a prefix of several keys, like a subdirectory."""
         return self.item is None
 
 
@@ -210,7 +208,7 @@ class DeleteRangeResult:
 
 @dataclass(frozen=True, slots=True)
 class ScanResult:
-    """The result of a `Scan` (range read) operation inside an `AsyncClient.txn` request.
+    """The result of a `Scan` operation in a txn.
 
     Part of `TxnResult`; users do not construct it.
 

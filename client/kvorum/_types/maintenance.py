@@ -50,7 +50,7 @@ class ReclaimedSpace:
 
 @dataclass(frozen=True, slots=True)
 class StateComparison:
-    """The result of checking whether all replicas of one Raft group hold the same data.
+    """The result of checking whether all replicas of one group hold the same data.
 
     Returned by `AsyncClient.compare_states`; users do not construct it.
 

@@ -17,9 +17,7 @@ class Member:
     learner: bool = False
     """The member replicates data but does not vote until it is promoted."""
     leaving: bool = False
-    """Whether the removal of this member from the cluster has started but not yet finished.
-    Replacing a member also removes it.
-    """
+    """The member's removal or replacement has started, but has not finished."""
     draining: bool = False
     """The member's partitions are moved to other nodes, but it remains a member."""
     zone: str = ""
@@ -46,7 +44,7 @@ class ExpectedMember:
 
 @dataclass(frozen=True, slots=True)
 class GroupMembers:
-    """The voters and learners that one consensus group should have.
+    """The voters and learners that one group should have.
 
     Part of `Membership`; users do not construct it.
 
@@ -82,9 +80,7 @@ class Membership:
 
     @property
     def supported_level(self) -> int:
-        """The highest feature level that every member supports. A feature level is a cluster-wide
-        version number that enables newer features.
-        """
+        """The highest feature level that every member supports."""
         return min((member.supported_level for member in self.members), default=self.level)
 
     @property
@@ -98,7 +94,7 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class Partition:
-    """A part of the key space, replicated by one consensus group.
+    """A part of the key space, replicated by one group.
 
     Returned by `AsyncClient.partitions`; users do not construct it.
 

@@ -54,7 +54,7 @@ class LimitUsage:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """One voter or learner in the configuration of a Raft group.
+    """One voter or learner in the configuration of a group.
 
     Part of `GroupStatus`; users do not construct it.
 
@@ -74,7 +74,7 @@ class ReplicaStatus:
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """The state of one replica of one Raft group, as reported by its node.
+    """The state of one replica of one group, as reported by its node.
 
     Part of `NodeStatus`; users do not construct it.
     """
@@ -141,8 +141,7 @@ class GroupStatus:
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """The status of another node, as seen by the node that reports it. The other node is a cluster
-    member, or was added but has not joined yet.
+    """A node's view of another member, or of a node that was added but has not joined yet.
 
     Part of `NodeStatus`; users do not construct it.
     """
@@ -192,7 +191,7 @@ class Activity:
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """A node's report on itself, its Raft groups and the other nodes.
+    """A node's report on itself, its groups and the other nodes.
 
     Returned by `AsyncClient.status`; users do not construct it.
     """
@@ -309,12 +308,15 @@ class NodeStatus:
             nodes = (await kv.cluster_status()).nodes
             largest = {node.name: max(node.lags(nodes).values(), default=0) for node in nodes}
         """
-        followed = {one.group: one for one in self.groups if one.role != "leader"}
-        lags = {group: one.lag for group, one in followed.items()}
-        for leader in (one for node in nodes for one in node.groups if one.role == "leader"):
+        followed = {status.group: status for status in self.groups if status.role != "leader"}
+        lags = {group: status.lag for group, status in followed.items()}
+        leaders = [status for node in nodes for status in node.groups if status.role == "leader"]
+        for leader in leaders:
             own = followed.get(leader.group)
+            if own is None:
+                continue
             for replica in leader.replicas:
-                if own is not None and replica.identity == self.identity:
+                if replica.identity == self.identity:
                     # Either number can be too low: a new leader starts with `matched` at 0, and
                     # this node's status can be older than the leader's.
                     missing = leader.commit - max(replica.matched, own.commit)
