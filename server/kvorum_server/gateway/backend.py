@@ -37,7 +37,12 @@ from kvorum_server.gateway.sdk import (
     RoutingTable,
     from_wire,
 )
-from kvorum_server.gateway.subscription import EventEncoder, Subscriber, Subscription
+from kvorum_server.gateway.subscription import (
+    EventEncoder,
+    Subscriber,
+    Subscription,
+    has_current_replica,
+)
 from kvorum_server.gateway.user_clients import UserClients, key_of
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.storage.engine import Engine
@@ -320,6 +325,10 @@ class Backend:
         return (
             None if identity is None or self._shared.guard.is_administrator(identity) else identity
         )
+
+    def has_current_replica(self, group: int) -> bool:
+        """Return whether this node has a replica of `group` that keeps up with its leader."""
+        return has_current_replica(self._manager, group)
 
     def subscribe(
         self,

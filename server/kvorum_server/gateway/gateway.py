@@ -92,7 +92,7 @@ class Gateway:
         self._shared = Shared(node, guard, self._clients)
         self.streams = OpenStreams(guard)
         node.watches.revalidate_subscribers = self.streams.check_credentials
-        streams = Streams(node.manager, node.config)
+        streams = Streams()
         stepped: dict[str, Serve] = {
             "Get": serve_get,
             **{name: partial(serve_write, method) for name, method in WRITE_METHODS.items()},

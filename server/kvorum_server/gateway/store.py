@@ -1,7 +1,7 @@
 """The methods of ``kvorum.v1.Store``."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -10,9 +10,9 @@ from google.protobuf.message import Message
 from kvorum import InvalidRequest, Item, LeaseNotFound, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
+from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.levels import REQUEST_IDS_LEVEL
 from kvorum_proto.wire.txns import is_read_only
-from kvorum_server.config import Config
 from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.requests import (
@@ -25,9 +25,8 @@ from kvorum_server.gateway.requests import (
 )
 from kvorum_server.gateway.sdk import Paged, complete_reads, has_truncated_reads, range_of
 from kvorum_server.gateway.statuses import LevelTooLow
-from kvorum_server.gateway.subscription import EventEncoder, has_current_replica
-from kvorum_server.gateway.watch_call import GrpcOutput, WatchCall, encode_changes
-from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.gateway.subscription import EventEncoder
+from kvorum_server.gateway.watch_call import GrpcOutput, encode_changes, serve_watch
 from kvorum_server.transport.http2.task_call import TaskCall
 
 MESSAGE_BYTES = 256 << 10
@@ -132,10 +131,7 @@ class Streams:
     to reading each page of a scan, and to starting a watch.
     """
 
-    def __init__(self, manager: ReplicaManager, config: Config) -> None:
-        self._is_current = partial(has_current_replica, manager)
-        self._progress_seconds = config.watch_progress_interval_ms / 1000
-        self._silence_seconds_max = config.watch_silence_ms_max / 1000
+    def __init__(self) -> None:
         self._encoder = EventEncoder(encode_changes)
 
     async def scan(self, backend: Backend, message: bytes, context: TaskCall) -> None:
@@ -178,7 +174,15 @@ class Streams:
                         f"resume has {len(request.resume)} entries, but the cluster has "
                         f"{len(table.groups)} partitions; copy resume from the last response"
                     )
-            # The library validates the range and finds the start, but its watch is never started.
+
+        async def on_start(wanted: WatchCreate, starts: Mapping[int, int]) -> None:
+            if request.present:
+                # The first message tells the client that the watch was accepted. It has no resume
+                # position, because resuming would skip the existing items.
+                await context.write(b"")
+
+        post_existing = partial(_post_page, _puts_message, context) if request.present else None
+        with backend.embedded() as client:
             watch = client.watch(
                 request.key or None,
                 prefix=request.prefix or None,
@@ -188,16 +192,14 @@ class Streams:
                 previous=request.previous,
                 timeout=_page_timeout(context),
             )
-            starts = await watch._find_start_revisions()
-        with backend.count_watches(len(starts)), backend.embedded():
-            if request.present:
-                await context.write(b"")
-                post = partial(_post_page, _puts_message, context)
-                source = (tuple(sorted(starts)), False)
-                await backend.send_pages(watch._items_before(starts), source, context, post)
-            subscribe = partial(backend.subscribe, watch._wanted, starts, self._encoder)
-            await WatchCall(GrpcOutput(context), subscribe).run(
-                self._progress_seconds, self._silence_seconds_max, self._is_current
+            await serve_watch(
+                backend,
+                watch,
+                GrpcOutput(context),
+                self._encoder,
+                on_start=on_start,
+                post_existing=post_existing,
+                seen={},
             )
 
 

@@ -1,14 +1,21 @@
 """Streams the events of a watch to its client, for ``kvorum.v1.Store/Watch`` and the REST API."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import Protocol
 
-from kvorum import KvorumError
+from kvorum import Item, KvorumError, Watch
 from kvorum_proto import store_pb2 as api
-from kvorum_proto.kv_pb2 import WatchEvent
-from kvorum_server.gateway.subscription import EventBatch, Position, Subscriber, Subscription
+from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
+from kvorum_server.gateway.backend import Backend
+from kvorum_server.gateway.subscription import (
+    EventBatch,
+    EventEncoder,
+    Position,
+    Subscriber,
+    Subscription,
+)
 from kvorum_server.transport.http2.task_call import TaskCall
 from kvorum_server.transport.waiting import wait_for_any
 
@@ -80,6 +87,49 @@ class GrpcOutput:
             self._call.send(resume)
         else:
             self._call.send(batch.encoded, resume)
+
+
+async def serve_watch(
+    backend: Backend,
+    watch: Watch,
+    output: WatchOutput,
+    encoder: EventEncoder,
+    *,
+    on_start: Callable[[WatchCreate, Mapping[int, int]], Awaitable[None]],
+    post_existing: Callable[[list[Item]], None] | None,
+    seen: Mapping[int, int],
+) -> None:
+    """Stream events to `output` until the call is cancelled, or raise a KvorumError. Call this
+    inside ``Backend.embedded``.
+
+    Args:
+        watch: The library's watch. It only validates the range and finds the start revisions, and
+            is never started.
+        on_start: Called with the range and each partition's start revision, once the watch is
+            admitted and before anything is sent.
+        post_existing: If given, sends a page of the items that existed before the start.
+        seen: How many events of each partition's start revision the client has already received.
+    """
+    with backend.count_watches():
+        starts = await watch._find_start_revisions()
+
+    def subscribe(subscriber: Subscriber) -> Subscription:
+        subscription = backend.subscribe(watch._wanted, starts, encoder, subscriber)
+        for position in subscription.positions:
+            position.seen = seen.get(position.group, 0)
+        return subscription
+
+    # Now that its partitions are known, the watch counts once for each of them.
+    with backend.count_watches(len(starts)):
+        await on_start(watch._wanted, starts)
+        if post_existing is not None:
+            source = (tuple(sorted(starts)), False)
+            await backend.send_pages(watch._items_before(starts), source, output, post_existing)
+        await WatchCall(output, subscribe).run(
+            backend.config.watch_progress_interval_ms / 1000,
+            backend.config.watch_silence_ms_max / 1000,
+            backend.has_current_replica,
+        )
 
 
 class WatchCall:

@@ -356,9 +356,7 @@ class Node:
         etcd = JsonGateway(
             self.etcd, self.config, calls=calls, guard=guard, checks=checks, hosts=self._hosts
         )
-        rest = RestApi(
-            self.core, self.gateway, calls=calls, guard=guard, logins=logins, hosts=self._hosts
-        )
+        rest = RestApi(self.gateway, calls=calls, guard=guard, logins=logins, hosts=self._hosts)
         metrics = Metrics(self._instruments, lambda: node_status(self), checks, self.etcd)
         return HttpServer(
             checks=checks,

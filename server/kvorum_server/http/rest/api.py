@@ -11,7 +11,6 @@ from aiohttp import web
 
 from kvorum import ClientClosed, KvorumError, PermissionDenied, Unauthenticated, Unavailable
 from kvorum_server.clients.logins import LoginRejected, Logins
-from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
 from kvorum_server.gateway.sdk import from_wire
@@ -47,7 +46,6 @@ class RestApi:
 
     def __init__(
         self,
-        node: LocalNode,
         gateway: Gateway,
         *,
         calls: ApiCalls,
@@ -60,10 +58,8 @@ class RestApi:
         self._guard = guard
         self._logins = logins
         self._hosts = hosts
-        ranges, read = (
-            Ranges(node, gateway.streams),
-            Operation(get_key, ("revision", "max_staleness")),
-        )
+        ranges = Ranges(gateway.streams)
+        read = Operation(get_key, ("revision", "max_staleness"))
         watch_parameters = ("key", "prefix", "from_revision", "present", "last_event_id")
         self.operations: Mapping[str, Mapping[str, Operation]] = {
             "/v1/kv": {

@@ -10,18 +10,14 @@ from aiohttp import web
 from kvorum import Compacted, FutureRevision, InvalidRequest, Item
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.limits import PAGE_BYTES
 from kvorum_server.gateway.open_streams import OpenStreams
 from kvorum_server.gateway.requests import DEFAULT_SECONDS
 from kvorum_server.gateway.sdk import range_of
 from kvorum_server.gateway.subscription import (
     EventEncoder,
-    Subscriber,
-    Subscription,
-    has_current_replica,
 )
-from kvorum_server.gateway.watch_call import WatchCall
+from kvorum_server.gateway.watch_call import serve_watch
 from kvorum_server.http.rest.call import RestCall
 from kvorum_server.http.rest.errors import json_line
 from kvorum_server.http.rest.events import (
@@ -42,8 +38,7 @@ LIMIT_MAX: Final = 1000
 class Ranges:
     """Serves the REST requests that cover many keys: listings and watches."""
 
-    def __init__(self, node: LocalNode, streams: OpenStreams) -> None:
-        self._node = node
+    def __init__(self, streams: OpenStreams) -> None:
         self._streams = streams
         self._encoder = EventEncoder(encode_events)
 
@@ -100,7 +95,7 @@ class Ranges:
         raise AssertionError("a watch ends only with an error")
 
     async def _watch(self, call: RestCall) -> None:
-        parameters, backend, config = call.parameters, call.backend, self._node.config
+        parameters = call.parameters
         key, prefix = parameters.key("key"), parameters.key("prefix")
         if (key is None) == (prefix is None) or key == b"":
             raise InvalidRequest("a watch needs either ?key=KEY or ?prefix=PREFIX, but not both")
@@ -108,38 +103,32 @@ class Ranges:
         given_id = (parameters.key("last_event_id") or b"").decode(errors="replace")
         last_id = call.request.headers.get("Last-Event-ID") or given_id
         resume = parse_event_id(last_id) if last_id else {}
-        start = {group: one[0] for group, one in resume.items()} or parameters.integer(
-            "from_revision"
-        )
+        start: dict[int, int] | int
+        if resume:
+            start = {group: revision for group, (revision, _) in resume.items()}
+        else:
+            start = parameters.integer("from_revision")
         sends_existing = parameters.flag("present") and not resume
-        with backend.count_watches():
-            # The library validates the range and finds the start, but its watch is never started.
-            watch = call.client.watch(key, prefix=prefix, from_revision=start)
-            starts = await watch._find_start_revisions()
+        watch = call.client.watch(key, prefix=prefix, from_revision=start)
+        table = await call.client.caller.table("watch", None)
+
+        async def on_start(wanted: WatchCreate, starts: Mapping[int, int]) -> None:
             if start:
-                await _check_history(call, watch._wanted, starts)
-            table = await call.client.caller.table("watch", None)
-
-        def subscribe(subscriber: Subscriber) -> Subscription:
-            subscription = backend.subscribe(watch._wanted, starts, self._encoder, subscriber)
-            for position in subscription.positions if resume else ():
-                position.seen = resume[position.group][1]
-            return subscription
-
-        with backend.count_watches(len(starts)):
+                await _check_history(call, wanted, starts)
             call.exchange.start_events()
-            if sends_existing:
-                await backend.send_pages(
-                    watch._items_before(starts),
-                    (tuple(sorted(starts)), False),
-                    call.exchange,
-                    lambda page: call.exchange.post(encode_existing(page)),
-                )
-            await WatchCall(EventOutput(call.exchange, table.group_of), subscribe).run(
-                config.watch_progress_interval_ms / 1000,
-                config.watch_silence_ms_max / 1000,
-                partial(has_current_replica, self._node.manager),
-            )
+
+        def post_existing(page: list[Item]) -> None:
+            call.exchange.post(encode_existing(page))
+
+        await serve_watch(
+            call.backend,
+            watch,
+            EventOutput(call.exchange, table.group_of),
+            self._encoder,
+            on_start=on_start,
+            post_existing=post_existing if sends_existing else None,
+            seen={group: count for group, (_, count) in resume.items()},
+        )
 
 
 async def _first_page(scan: AsyncIterator[Item], limit: int) -> tuple[list[Item], bool]:
