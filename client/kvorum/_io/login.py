@@ -30,7 +30,8 @@ from kvorum_proto.net.timeouts import stepped_timeout
 from kvorum_proto.password_file import read_password_file
 from kvorum_proto.user_claim import claim_of
 from kvorum_proto.user_files import expand_home
-from kvorum_proto.wire.stream import WRONG_PASSWORD, StreamBroken
+from kvorum_proto.wire.rules import PASSWORD_MUST_MATCH, PASSWORD_NEEDS_TLS, login_rule_of
+from kvorum_proto.wire.stream import StreamBroken
 
 M = TypeVar("M", bound=Message)
 
@@ -211,7 +212,8 @@ class Login:
                 "login timed out: the node did not respond to the login request in time"
             ) from None
         except StreamBroken as broken:
-            if broken.status not in (AUTH_DISABLED, UNIMPLEMENTED) or "TLS" in str(broken):
+            needs_tls = login_rule_of(broken.status, str(broken)) == PASSWORD_NEEDS_TLS
+            if needs_tls or broken.status not in (AUTH_DISABLED, UNIMPLEMENTED):
                 raise
             self._expects_token = False
             return claim_of(self.user) if broken.status == AUTH_DISABLED else ""
@@ -255,11 +257,9 @@ class Login:
 
 
 def _is_about_password(error: BaseException) -> bool:
-    """Return whether `error` means that a node rejected the password. The gRPC status alone does
-    not show this, because TLS errors are also UNAUTHENTICATED.
-    """
-    is_rejection = isinstance(error, StreamBroken) and error.status == UNAUTHENTICATED
-    return is_rejection and WRONG_PASSWORD in str(error)
+    if not isinstance(error, StreamBroken):
+        return False
+    return login_rule_of(error.status, str(error)) == PASSWORD_MUST_MATCH
 
 
 def _retrieve(task: "asyncio.Task[str | None]") -> None:

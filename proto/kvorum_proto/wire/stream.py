@@ -55,9 +55,6 @@ OPENING = b"kvorum/1 %s\n"
 HEAD = struct.Struct(">I")
 END = 1 << 31
 
-WRONG_PASSWORD = "no user of this name has this password"
-"""The error for a failed login. Every node would return it, so clients do not retry."""
-
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert and of a TLS handshake."""
 

@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, PasswordHash, Token
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, verify_password
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_claim import claimed_user
-from kvorum_proto.wire.stream import WRONG_PASSWORD
+from kvorum_proto.wire.rules import WRONG_PASSWORD
 from kvorum_server.auth.accounts import NAME_BYTES_MAX
 from kvorum_server.auth.attempts import Attempts, source_of
 from kvorum_server.auth.tokens import RESCUE, Identity

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from kvorum import AsyncClient, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query
+from kvorum_proto.wire.rules import STORAGE_QUOTA, rule_of
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.origin import ORIGIN
@@ -30,7 +31,6 @@ from kvorum_server.gateway.sdk import (
     Route,
     Stream,
 )
-from kvorum_server.multigroup.space import QUOTA_EXCEEDED
 
 T = TypeVar("T")
 
@@ -109,7 +109,7 @@ class NodeClient(AsyncClient):
         assert isinstance(self._caller, ForwardingCaller)
         self.caller = self._caller
         # A leader with a full disk may hand over its leadership, but one over its quota does not.
-        self.caller.dispatcher.waits_for_space = lambda error: QUOTA_EXCEEDED not in error.message
+        self.caller.dispatcher.waits_for_space = lambda error: rule_of(error) != STORAGE_QUOTA
         self.local = self.caller.local = open_local(self.caller, lambda: self.user)
         self.user = user
         """The user on whose behalf this client sends requests. Each new connection authenticates as

@@ -40,6 +40,7 @@ from kvorum_proto.levels import (
     USERS_LEVEL,
     WRITE_OPTIONS_LEVEL,
 )
+from kvorum_proto.wire.rules import STORAGE_QUOTA
 from kvorum_proto.wire.txns import has_shared_appends, has_write_options
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
@@ -193,7 +194,8 @@ def admit(
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             rejections.setdefault(position, opened)  # the result is returned without a log entry
         elif disk_full_reason and needs_space(submission, is_quota_only):
-            rejections.setdefault(position, error_result(DISK_FULL, disk_full_reason))
+            rule = STORAGE_QUOTA if is_quota_only else ""
+            rejections.setdefault(position, error_result(DISK_FULL, disk_full_reason, rule=rule))
     if not rejections:
         return Admitted(submissions, list(ids), commands)
     return _without(submissions, ids, rejections)
