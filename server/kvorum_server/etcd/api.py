@@ -32,7 +32,7 @@ from kvorum_server.etcd.maintenance import MaintenanceService
 from kvorum_server.etcd.rejected_watch import cancel_watches
 from kvorum_server.etcd.wait_queues import WaitQueues
 from kvorum_server.etcd.watch import WatchService
-from kvorum_server.gateway.backend import Backend, LocalNode
+from kvorum_server.gateway.backend import Backend, NodeParts
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
 from kvorum_server.gateway.statuses import INVALID_TOKEN, NO_LEADER, STOPPED, Failure
@@ -72,7 +72,7 @@ class EtcdApi:
 
     def __init__(
         self,
-        node: LocalNode,
+        node: NodeParts,
         gateway: Gateway,
         *,
         guard: CallGuard,

@@ -7,7 +7,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
-from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.statuses import NO_LEADER, etcd_failure
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.status import Status
@@ -25,7 +25,7 @@ SEVERAL_URLS = kvorum_failure(
 class ClusterService:
     """Lists, removes, promotes and updates members."""
 
-    def __init__(self, node: LocalNode, guard: CallGuard) -> None:
+    def __init__(self, node: NodeParts, guard: CallGuard) -> None:
         self._node = node
         self._guard = guard
         self.methods: dict[str, EtcdMethod] = {

@@ -24,7 +24,7 @@ from kvorum_server.etcd.context import (
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.snapshot import serve_snapshot
 from kvorum_server.events import TransferRequested
-from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.sdk import cluster_status, has_leaders
 from kvorum_server.gateway.statuses import NO_LEADER, TIMED_OUT, etcd_failure
 from kvorum_server.transport.status import Status
@@ -53,7 +53,7 @@ class MaintenanceService:
 
     def __init__(
         self,
-        node: LocalNode,
+        node: NodeParts,
         status: Callable[[], cluster_pb2.StatusResponse],
         reclaims: ReclaimService,
     ) -> None:

@@ -9,7 +9,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
-from kvorum_server.etcd.selection import Selection, has_filters
+from kvorum_server.etcd.selection import RangeSelection, has_filters
 from kvorum_server.etcd.spans import Span
 from kvorum_server.etcd.writes import MissingRead
 from kvorum_server.gateway.statuses import COMPACTED, FUTURE_REVISION
@@ -32,7 +32,7 @@ class _MustRestart(Exception):
     """
 
 
-class Reservation:
+class MemoryReservation:
     """Reserves memory while the response to one range read is built. Call :meth:`grow` as the
     response grows, and :meth:`close` before sending it.
 
@@ -63,7 +63,7 @@ class Reservation:
 
     async def acquire(self) -> None:
         """Acquire the semaphore that limits the node's concurrent multi-page range reads. Do
-        nothing if this ``Reservation`` already holds the semaphore.
+        nothing if this ``MemoryReservation`` already holds the semaphore.
         """
         if not self._has_slot:
             await self._reader.medium_reads.acquire()
@@ -84,7 +84,7 @@ class Reservation:
             if self._can_send():  # other responses may have been queued in the meantime
                 return
 
-    async def grow(self, selection: Selection) -> None:
+    async def grow(self, selection: RangeSelection) -> None:
         """Extend the reservation to cover `selection`, waiting if necessary. Above the maximum
         response size, shorten `selection` or raise EtcdError.
         """
@@ -168,7 +168,7 @@ class RangeReader:
         ):
             return await _read_key(context, request, start)
         span = Span(start, end, max(request.revision, 0))
-        reservation = Reservation(self, context, can_restart=True)
+        reservation = MemoryReservation(self, context, can_restart=True)
         try:
             while (response := await self._attempt(context, request, span, reservation)) is None:
                 await reservation.start()
@@ -177,13 +177,17 @@ class RangeReader:
         return response
 
     async def _attempt(
-        self, context: Context, request: etcd.RangeRequest, span: Span, reservation: Reservation
+        self,
+        context: Context,
+        request: etcd.RangeRequest,
+        span: Span,
+        reservation: MemoryReservation,
     ) -> etcd.RangeResponse | None:
         """Try once to read the key range `span`, and return the response. Return None if the caller
         must retry, because memory is short or the revision was compacted during the read.
         """
         response = etcd.RangeResponse()
-        selection = Selection(request, response, context.keyspace)
+        selection = RangeSelection(request, response, context.keyspace)
         query = _range_query(span, selection)
         query.range.with_total = selection.stops_at_limit
         page = (await _read(context, request, query)).range
@@ -211,7 +215,7 @@ class RangeReader:
 
     async def fill_from_history(self, context: Context, reads: Sequence[MissingRead]) -> None:
         """Complete the large and past-revision `reads` of a txn that has already run."""
-        reservation = Reservation(self, context, can_restart=False)
+        reservation = MemoryReservation(self, context, can_restart=False)
         try:
             await reservation.start()
             reservation.later_ranges = len(reads)
@@ -236,8 +240,8 @@ class RangeReader:
         context: Context,
         span: Span,
         page: wire.RangeResult,
-        selection: Selection,
-        reservation: Reservation,
+        selection: RangeSelection,
+        reservation: MemoryReservation,
     ) -> None:
         """Read the remaining pages of the key range `span`, and add their keys to the response that
         `selection` builds. `page` is the first page, which was already read.
@@ -306,7 +310,7 @@ async def _read_key(context: Context, request: etcd.RangeRequest, key: bytes) ->
         context.backend.check_credentials("etcdserverpb.KV/Range")
 
 
-def _range_query(span: Span, selection: Selection | None) -> wire.Query:
+def _range_query(span: Span, selection: RangeSelection | None) -> wire.Query:
     """Return the query for the first page of `span`, or for its count if `selection` is None."""
     query = wire.Query()
     wanted = query.range
@@ -321,7 +325,7 @@ def _range_query(span: Span, selection: Selection | None) -> wire.Query:
 
 
 async def _read_past_page(
-    context: Context, span: Span, selection: Selection | None
+    context: Context, span: Span, selection: RangeSelection | None
 ) -> wire.RangeResult:
     """Read the first page of `span` at its revision, from the local replica if it has that."""
     query = _range_query(span, selection)

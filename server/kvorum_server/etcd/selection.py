@@ -36,7 +36,7 @@ def has_filters(request: etcd.RangeRequest) -> bool:
     )
 
 
-class Selection:
+class RangeSelection:
     """Builds etcd's ``RangeResponse`` from the pages of a range read, applying the request's
     filters, sort order and limit.
 

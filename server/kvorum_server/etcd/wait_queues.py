@@ -26,7 +26,7 @@ from kvorum_server.etcd.context import (
 from kvorum_server.etcd.errors import EtcdError
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
-from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.open_streams import CREDENTIALS_CHECK_SECONDS
 from kvorum_server.gateway.sdk import prefix_end
 from kvorum_server.gateway.statuses import PERMISSION_DENIED, Failure
@@ -116,7 +116,7 @@ class WaitQueues:
     client is represented by one key.
     """
 
-    def __init__(self, node: LocalNode, kv: KvService, lease: LeaseService) -> None:
+    def __init__(self, node: NodeParts, kv: KvService, lease: LeaseService) -> None:
         self._node = node
         self._kv = kv
         self._lease = lease

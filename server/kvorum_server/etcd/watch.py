@@ -16,7 +16,7 @@ from kvorum_server.etcd.errors import EtcdError, failure_of, kvorum_failure
 from kvorum_server.etcd.keyspace import RESERVED_KEY, Keyspace
 from kvorum_server.etcd.watch_progress import NO_WATCH, ProgressRequests
 from kvorum_server.etcd.watcher import Buffers, Watcher, encode_events
-from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.sdk import RESERVED
 from kvorum_server.gateway.statuses import COMPACTED, PERMISSION_DENIED, STOPPED, Failure
 from kvorum_server.gateway.subscription import (
@@ -60,7 +60,7 @@ error with which that request will be rejected.
 class WatchService:
     """Serves the watch streams of one node."""
 
-    def __init__(self, node: LocalNode) -> None:
+    def __init__(self, node: NodeParts) -> None:
         self.node = node
         self.buffers = Buffers(node.config)
         self._encoder: EventEncoder | None = None

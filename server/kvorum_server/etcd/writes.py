@@ -7,7 +7,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.errors import LEASE_PROVIDED, VALUE_PROVIDED, EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
-from kvorum_server.etcd.selection import Selection
+from kvorum_server.etcd.selection import RangeSelection
 from kvorum_server.etcd.spans import Span, overlay
 from kvorum_server.gateway.sdk import TXN_DEPTH_MAX
 from kvorum_server.gateway.statuses import KEY_NOT_FOUND, TOO_MANY_OPERATIONS
@@ -116,7 +116,7 @@ def _fill_operation(operation: wire.Operation, request: etcd.RequestOp, keyspace
 
 def _fill_range(query: wire.Range, request: etcd.RangeRequest, keyspace: Keyspace) -> None:
     key, end = keyspace.stored_range(request.key, request.range_end)
-    selection = Selection(request, etcd.RangeResponse(), keyspace)
+    selection = RangeSelection(request, etcd.RangeResponse(), keyspace)
     if request.revision > 0:
         # A txn cannot read a past range. It only validates the revision; the read follows later.
         query.key, query.revision, query.count_only = key, request.revision, True
@@ -176,7 +176,7 @@ class MissingRead(NamedTuple):
     ``selection`` builds the response from the keys of ``spans``.
     """
 
-    selection: Selection
+    selection: RangeSelection
     spans: list[Span]
     """The ranges left to read, each with its revision. These differ because a read sees only the
     txn's earlier writes.
@@ -203,7 +203,7 @@ class TxnConversion:
         self._previous: list[tuple[etcd.RangeResponse, etcd.ResponseOp]] = []
         self._written: list[Span] = []
         """The key ranges written by the txn's earlier operations."""
-        self._reads: list[tuple[Selection, Span, list[Span]]] = []
+        self._reads: list[tuple[RangeSelection, Span, list[Span]]] = []
         self.response = etcd.TxnResponse()
         self._convert(request, result, self.response)
         keyspace.fill_header(self.response.header, result.revision)
@@ -247,7 +247,7 @@ class TxnConversion:
     def _add_write(self, span: Span, wants_previous: bool, target: etcd.ResponseOp) -> None:
         if wants_previous and self._lacks_previous:
             found = etcd.RangeResponse()
-            selection = Selection(etcd.RangeRequest(), found, self._keyspace)
+            selection = RangeSelection(etcd.RangeRequest(), found, self._keyspace)
             self._reads.append((selection, span, self._written[:]))
             self._previous.append((found, target))
         self._written.append(span)
@@ -264,7 +264,7 @@ class TxnConversion:
         self, request: etcd.RangeRequest, result: wire.RangeResult, response: etcd.RangeResponse
     ) -> None:
         response.header.revision = result.revision
-        selection = Selection(request, response, self._keyspace)
+        selection = RangeSelection(request, response, self._keyspace)
         start, end = self._keyspace.stored_range(request.key, request.range_end)
         if request.revision > 0:
             self._reads.append((selection, Span(start, end, request.revision), []))

@@ -59,7 +59,7 @@ WHOLE_RESULT: Final[dict[str, Decoder[wire.Result]]] = {
 }
 
 
-class LocalNode(Protocol):
+class NodeParts(Protocol):
     """The parts of ``NodeCore`` that the APIs use."""
 
     config: Config
@@ -139,7 +139,7 @@ class ClusterRequest(Pending):
 class Shared:
     """The objects that all backends of a node share."""
 
-    def __init__(self, node: LocalNode, guard: CallGuard, clients: UserClients) -> None:
+    def __init__(self, node: NodeParts, guard: CallGuard, clients: UserClients) -> None:
         self.node = node
         self.guard = guard
         self.clients = clients
@@ -215,9 +215,9 @@ class Backend:
         with self._shared.clients.using(self.identity) as client, on_behalf_of(self.origin):
             yield client
 
-    def admitted(self, size_bytes: int) -> "Admission":
+    def admitted(self, size_bytes: int) -> "AdmittedCall":
         """Count a request as in flight during an ``async with`` block, or raise Busy."""
-        return Admission(self, size_bytes)
+        return AdmittedCall(self, size_bytes)
 
     async def table(self, timeout: float | None) -> RoutingTable:
         """Return the partition table."""
@@ -353,7 +353,7 @@ class Backend:
         )
 
 
-class Admission:
+class AdmittedCall:
     """The context manager of :meth:`Backend.admitted`."""
 
     def __init__(self, backend: Backend, size_bytes: int) -> None:

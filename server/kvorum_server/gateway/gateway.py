@@ -21,7 +21,7 @@ from kvorum_proto.levels import ORIGIN_LEVEL
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.gateway.backend import Backend, LocalNode, Shared
+from kvorum_server.gateway.backend import Backend, NodeParts, Shared
 from kvorum_server.gateway.limits import Limits
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.local_stream import LocalStream
@@ -69,7 +69,7 @@ class Gateway:
 
     def __init__(
         self,
-        node: LocalNode,
+        node: NodeParts,
         *,
         guard: CallGuard,
         dial: DialNode,

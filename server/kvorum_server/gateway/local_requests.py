@@ -36,7 +36,7 @@ WAIT_SECONDS_MAX: Final = 1.0
 """How long a request waits for this node's replica, which may have been deposed, before a retry."""
 
 
-class Batch:
+class LocalBatch:
     """The requests that are passed to one replica together, with their ids."""
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ class LocalRequests:
         self._caller = caller
         self._user = user
         self._stream = requests.subscribe(sender, self._receive)
-        self._batches: dict[tuple[int, bool], Batch] = {}
+        self._batches: dict[tuple[int, bool], LocalBatch] = {}
         """Keyed by (group, whether the commands are urgent)."""
         self.pending: dict[int, Request] = {}
         self._scanning_at: dict[int, float] = {}
@@ -122,12 +122,12 @@ class LocalRequests:
             self._flush()
         return True
 
-    def _batch(self, group: int, is_urgent: bool) -> Batch:
+    def _batch(self, group: int, is_urgent: bool) -> LocalBatch:
         batch = self._batches.get((group, is_urgent))
         if batch is None:
             if not self._batches:
                 self._loop.call_soon(self._flush)
-            batch = self._batches[group, is_urgent] = Batch()
+            batch = self._batches[group, is_urgent] = LocalBatch()
         return batch
 
     def _register(self, call: Request, now: float) -> int:

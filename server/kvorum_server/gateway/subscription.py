@@ -194,7 +194,7 @@ class ProgressListener:
         self.set_result(None)
 
 
-class Relay:
+class WatchRelay:
     """Receives one partition's watch events from another node, for use when this node's replica
     cannot serve the watch.
 
@@ -325,7 +325,7 @@ class Subscription:
         """The id under which this watch is registered with the node. None while event delivery is
         stopped.
         """
-        self._relays: dict[Position, Relay] = {}
+        self._relays: dict[Position, WatchRelay] = {}
 
     def attach(self) -> None:
         """Start delivering the changes of the watched keys to the subscriber. If delivery was
@@ -447,7 +447,7 @@ class Subscription:
 
     def _start_relay(self, position: Position) -> None:
         try:
-            relay = Relay(self._caller, self._create(position), lambda: self._relay(position))
+            relay = WatchRelay(self._caller, self._create(position), lambda: self._relay(position))
         except KvorumError as error:
             self._fail(_relay_error(error))
         else:
