@@ -1,4 +1,4 @@
-"""The way from an API handler to the cluster.
+"""The interface through which every API handler sends requests to the cluster.
 
 ``kvorum.v1.Store``, etcd's gRPC and JSON APIs, REST and the dashboard convert their requests and
 call a ``Backend``. It applies the node's limits, adds the caller's identity and origin, and uses
@@ -57,6 +57,7 @@ WHOLE_RESULT: Final[dict[str, Decoder[wire.Result]]] = {
     field.name: Decoder(field.name, lambda result: result)
     for field in wire.Result.DESCRIPTOR.fields
 }
+"""For each kind of request, a decoder that returns the ``Result`` unchanged."""
 
 
 class NodeParts(Protocol):
@@ -104,7 +105,8 @@ class ClusterRequest(Pending):
 
     def set_result(self, outcome: Any, /) -> None:
         """Complete the request with a ``Result``."""
-        self.call, self._outcome = None, outcome
+        self.call = None
+        self._outcome = outcome
         self.complete()
 
     def set_exception(self, error: KvorumError, /) -> None:
@@ -120,19 +122,22 @@ class ClusterRequest(Pending):
         return result
 
     def abandon(self) -> bool:
-        """Stop retrying. A request that was sent keeps its call counted as in flight, so that
-        cancelling calls is not a way around the limit.
+        """Stop retrying, and return whether the request is finished.
+
+        A request that was sent stays in flight for up to CANCELLED_SECONDS, so that cancelling
+        calls is not a way around the limit.
         """
         call = self.call
         if call is None:
             return True
-        # The replica's own limit counts a local read, and a cancelled one is then not decoded.
+        # A local read need not stay in flight, because the replica's own limit counts it.
         if (self.is_local and isinstance(call, CommandCall)) or call.carriers:
             now = asyncio.get_running_loop().time()
             call.deadline = self.deadline_max = min(call.deadline, now + CANCELLED_SECONDS)
             return False
         self._caller.dispatcher.give_up(call)
-        self.call, self.is_done = None, True
+        self.call = None
+        self.is_done = True
         return True
 
 
@@ -155,7 +160,9 @@ class Shared:
         return self._table
 
     def extend_deadlines(self, group: int, now: float) -> None:
-        """Give the requests to `group` more time, because its replicas are busy with a sweep."""
+        """Give the requests to `group` more time, because its replicas are busy with a *sweep*: a
+        large delete that is applied in many steps.
+        """
         for client in self.clients.values():
             for call in (*client.local.pending.values(), *client.caller.dispatcher.pending.calls):
                 request = call.promise
@@ -242,7 +249,8 @@ class Backend:
         """Run `query` in `group`, and return its result or raise a KvorumError. A large delete
         extends `timeout` up to `timeout_max`.
         """
-        client, now = self.client(), self._shared.loop.time()
+        client = self.client()
+        now = self._shared.loop.time()
         if self.origin:
             query.origin = self.origin
         route = client.caller.dispatcher.route(group, any_replica=query.consistency == STALE)
@@ -264,10 +272,13 @@ class Backend:
         """Apply the only command of `batch` in `group`, and return its result or raise a
         KvorumError. Unless it `is_idempotent`, a session deduplicates its retries.
         """
-        client, now, command = self.client(), self._shared.loop.time(), batch.submissions[0]
+        client = self.client()
+        now = self._shared.loop.time()
+        command = batch.submissions[0]
         if self.origin:
             command.origin = self.origin
-        route, arm = client.caller.dispatcher.route(group), command.WhichOneof("command")
+        route = client.caller.dispatcher.route(group)
+        arm = command.WhichOneof("command")
         request = ClusterRequest(client.caller, now + timeout_max)
         call = CommandCall(route, batch, WHOLE_RESULT[arm], request, now + timeout, timeout)
         if is_idempotent:
@@ -298,7 +309,7 @@ class Backend:
         post: Callable[[list[Item]], None],
     ) -> None:
         """Pass each page to `post`. A page is read only when `sink` has capacity for it, so that a
-        waiting call holds none.
+        waiting call holds no page in memory.
         """
         own_slots, node_slots = self.limits.page_slots(self.connection, source)
         while True:
@@ -322,9 +333,9 @@ class Backend:
     def limited_user(self) -> Identity | None:
         """Return the identity for per-user limits, or None for an administrator."""
         identity = self.identity
-        return (
-            None if identity is None or self._shared.guard.is_administrator(identity) else identity
-        )
+        if identity is None or self._shared.guard.is_administrator(identity):
+            return None
+        return identity
 
     def has_current_replica(self, group: int) -> bool:
         """Return whether this node has a replica of `group` that keeps up with its leader."""

@@ -54,17 +54,14 @@ WATCH = "KV/Watch"
 
 
 class DialNode(Protocol):
-    """A function that opens a stream to the node at `address` and calls the RPC `method` there.
-
-    See ``NodeDialler.open`` for details.
-    """
+    """The signature of ``NodeDialler.open``."""
 
     def __call__(self, address: str, method: str, *, token: str) -> Awaitable[Dialled]: ...
 
 
 class Gateway:
-    """Serves the ``kvorum.v1.Store`` gRPC API on one node, for programs that do not use the client
-    library. ``methods`` maps each gRPC path to its method.
+    """Serves ``kvorum.v1.Store``, and creates the backends of all APIs. ``methods`` maps each gRPC
+    path to its method.
     """
 
     def __init__(
@@ -86,13 +83,12 @@ class Gateway:
         has_tls = bool(node.config.tls_certificate)
         names = Names(node=node.config.name if has_tls else "")
         self._own_caller = RemoteCaller(self._address, has_tls, names)
-        """This node's own address and TLS identity. They identify the sender of the in-process
-        requests that this node makes to itself.
-        """
+        """The sender of the in-process requests that this node makes to itself."""
         self._shared = Shared(node, guard, self._clients)
         self.streams = OpenStreams(guard)
         node.watches.revalidate_subscribers = self.streams.check_credentials
         streams = Streams()
+        # The most frequent calls run in a `Stepper`, which costs less than a task.
         stepped: dict[str, Serve] = {
             "Get": serve_get,
             **{name: partial(serve_write, method) for name, method in WRITE_METHODS.items()},
@@ -109,11 +105,8 @@ class Gateway:
 
     @contextlib.asynccontextmanager
     async def watching_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        """Yield a temporary ``AsyncClient`` that watches keys on behalf of the remote user
-        `caller`, with that user's permissions. The client is closed when the ``async with`` block
-        ends.
-
-        For all requests other than watches, use ``Backend.embedded``.
+        """Yield a temporary client with the permissions of `caller`, for requests that use watches.
+        For all others, use ``Backend.embedded``.
         """
         # The user's shared client is not used here. Its watches are the fallback for an
         # unusable local replica, so it never opens a watch stream to this node.
@@ -135,7 +128,7 @@ class Gateway:
         self.streams.begin_shutdown()
 
     async def close(self) -> None:
-        """End all ``kvorum.v1.Store`` calls, and close the internal clients that served them."""
+        """End all calls, and close the users' clients."""
         self.streams.close()
         await self._clients.close()
 
@@ -201,9 +194,7 @@ class Gateway:
     async def _serve_stream(
         self, method: str, serve: Serve, backend: Backend, message: bytes, context: TaskCall
     ) -> None:
-        """Run the handler `serve` for a streaming gRPC call. Interrupt the call if the caller's
-        credentials become invalid.
-        """
+        """Run `serve`, and interrupt it if the caller's credentials become invalid."""
 
         def interrupt(error: Error | None) -> None:
             if error is None:
@@ -212,9 +203,9 @@ class Gateway:
                 code = (ERROR_KEY, ErrorCode.Name(error.code))
                 context.interrupt(status_of(error), error.message, [code])
 
-        caller, identity, is_endless = context.caller, backend.identity, method == "Watch"
+        is_endless = method == "Watch"
         with self.streams.hold(
-            f"Store/{method}", caller, identity, interrupt, is_endless=is_endless
+            f"Store/{method}", context.caller, backend.identity, interrupt, is_endless=is_endless
         ):
             await serve(backend, message, context)
 

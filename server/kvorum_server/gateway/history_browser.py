@@ -52,7 +52,9 @@ async def _timeline(client: AsyncClient, prefix: bytes) -> Timeline:
 async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
     """Like `read_history`, with one row per bulk change. The search ends after SEARCH_SECONDS."""
     changes = Selection(await _timeline(client, prefix)).changes()
-    deadline, is_cut = asyncio.get_running_loop().time() + SEARCH_SECONDS, False
+    deadline = asyncio.get_running_loop().time() + SEARCH_SECONDS
+    is_cut = False
+    # The full sizes of the values that were truncated to a preview, by key and revision.
     sizes: dict[tuple[bytes, int], int] = {}
 
     async def previews() -> AsyncIterator[Change]:
@@ -66,7 +68,8 @@ async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
             except StopAsyncIteration:
                 return
             except TimeoutError:
-                if not (is_cut := limit.expired()):
+                is_cut = limit.expired()
+                if not is_cut:
                     raise
                 return
             if len(value := change.item.value) > PREVIEW_BYTES:
@@ -75,17 +78,19 @@ async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
             yield group, deepcopy(change)  # the original would keep its whole page in memory
 
     rows: list[Json] = []
-    async for one in folded(previews()):
+    async for entry in folded(previews()):
         if len(rows) == ROWS_MAX:
             return {"events": rows, "more": True, "cut": False}
-        if isinstance(one, Bulk):
-            spans = ",".join(f"{group}.{first}.{last}" for group, first, last in one.spans.values())
-            bulk = {"count": len(one.keys), "spans": spans, "signature": one.signature}
-            bulk |= {"kind": one.kind, "key_base64": encode(one.prefix)}
-            rows.append({**_change(as_event(one.first)), **bulk})
+        if isinstance(entry, Bulk):
+            spans = ",".join(
+                f"{group}.{first}.{last}" for group, first, last in entry.spans.values()
+            )
+            bulk = {"count": len(entry.keys), "spans": spans, "signature": entry.signature}
+            bulk |= {"kind": entry.kind, "key_base64": encode(entry.prefix)}
+            rows.append({**_change(as_event(entry.first)), **bulk})
         else:
-            size = sizes.get((one.key, one.revision), len(one.value))
-            rows.append({**_change(one), "bytes": size})
+            size = sizes.get((entry.key, entry.revision), len(entry.value))
+            rows.append({**_change(entry), "bytes": size})
     return {"events": rows, "more": is_cut, "cut": is_cut}
 
 
@@ -125,7 +130,9 @@ async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
         "count": len(change.keys),
         "deleted": sum(not written.after for written in change.keys),
         "folders": [{"prefix_base64": encode(name), "count": keys} for name, keys in folders],
-        "keys_base64": [encode(one.key) for one in change.keys] if change.is_series else None,
+        "keys_base64": [encode(written.key) for written in change.keys]
+        if change.is_series
+        else None,
         "restores_ttls": records_ttls(change.timeline.caller),
     }
 

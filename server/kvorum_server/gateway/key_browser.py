@@ -76,7 +76,9 @@ async def find_keys(
         raise InvalidRequest(f"the pattern is longer than {PATTERN_BYTES_MAX} bytes; shorten it")
     first = prefix + after + b"\x00" if after else prefix
     start, end, matches = glob_of(pattern, first, prefix_end(prefix))
-    found, last, examined = [], b"", 0
+    found = []
+    last = b""
+    examined = 0
     async for item in client.scan(
         start,
         None if end == TO_THE_END else end,
@@ -85,13 +87,14 @@ async def find_keys(
         max_staleness=0,
         timeout=READ_SECONDS,
     ):
-        last, examined = item.key, examined + 1
+        last = item.key
+        examined += 1
         if matches(last):
             found.append(last)
             if len(found) == limit:
                 break
     items = await client.get_many(found, max_staleness=0, timeout=READ_SECONDS)
-    rows = [_row(LevelEntry(key, one)) for key, one in items.items() if one is not None]
+    rows = [_row(LevelEntry(key, item)) for key, item in items.items() if item is not None]
     more = len(found) == limit or examined == SEARCH_KEYS_MAX
     return {"items": rows, "more": more, "last_base64": encode(last)}
 
@@ -178,13 +181,11 @@ async def write_key(
 async def list_leases(client: AsyncClient, after: int | None) -> Json:
     """Return a page of the leases whose id is greater than `after`, or the first page for None."""
     later = await client.leases(after=after or 0, limit=ROWS_MAX + 1, timeout=READ_SECONDS)
-    return {"leases": [_lease(one) for one in later[:ROWS_MAX]], "more": len(later) > ROWS_MAX}
+    return {"leases": [_lease(info) for info in later[:ROWS_MAX]], "more": len(later) > ROWS_MAX}
 
 
 async def read_lease(client: AsyncClient, lease: int) -> Json:
-    """Return a JSON object with the TTL and the attached keys of the lease with the id `lease`. At
-    most ``ROWS_MAX`` keys are listed.
-    """
+    """Return the TTL of `lease` and up to ROWS_MAX of its keys."""
     info = await client.lease_info(lease, timeout=READ_SECONDS)
     if info is None:
         return {"lease": None}

@@ -15,7 +15,9 @@ from kvorum_server.transport.http2.budgets import REQUEST_BYTES_MAX
 PAGE_BYTES: Final = 1 << 20
 PAGES_PER_CONNECTION: Final = 8
 PAGES_PER_NODE: Final = 16
-"""The number of pages that are read concurrently. The limit on replies does not count them yet."""
+"""The number of pages that are read concurrently. They need their own limit, because the limit on
+replies counts a page only once it is queued.
+"""
 
 PageSource: TypeAlias = tuple[tuple[int, ...], bool]
 """The partitions of a scan, and whether it may be stale. Each source has its own page limits, so a
@@ -38,7 +40,9 @@ class StreamLimit:
         connection: tuple[str, int] = ("", 0),
     ) -> None:
         self._noun = noun
-        self._node, self._user, self._connection = node, user, connection
+        self._node = node
+        self._user = user
+        self._connection = connection
         self._shares = FairShareLimiter(requests_max=node[1], bytes_max=1)
         self._by_user: Counter[int] = Counter()
 
@@ -48,9 +52,7 @@ class StreamLimit:
         return self._shares.requests, self._node[1]
 
     def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Hold:
-        """Count `count` streaming calls, such as watches or scans, as open during a ``with`` block.
-        Raise Busy if that would exceed the per-connection, per-user or per-node limit.
-        """
+        """Count `count` calls as open during a ``with`` block. Raise Busy above a limit."""
         user = 0 if identity is None else identity.number
         self._check("this connection", self._connection, self._shares.held(connection) + count)
         if identity is not None:
@@ -139,6 +141,7 @@ class Limits:
         try:
             return await admitted
         except asyncio.CancelledError:
+            # If the call was admitted just before it was cancelled, its caller will not end it.
             if admitted.done() and not admitted.cancelled() and admitted.result():
                 self.end_call(connection)
             raise

@@ -26,7 +26,9 @@ class LocalCommits:
         self._reported: dict[int, tuple[int, int]] = {}
         """The highest commit index of each group, and the term of its reporter."""
         self._receives_late: set[int] = set()
+        """The groups whose replica did not receive a reported entry in time."""
         self._applies_late: set[int] = set()
+        """The groups whose replica did not apply the reported entries in time."""
 
     async def report(self, group: int, term: int, commit: int) -> None:
         """Report the `commit` index of a response, and wait until the replica has that entry."""

@@ -32,6 +32,7 @@ ERROR_TAG: Final = Result.ERROR_FIELD_NUMBER << 3 | 2
 STALE: Final = Query.STALE
 
 SWEEP_SECONDS: Final = 0.25
+"""How often the pending requests are checked for being overdue."""
 WAIT_SECONDS_MAX: Final = 1.0
 """How long a request waits for this node's replica, which may have been deposed, before a retry."""
 
@@ -79,11 +80,12 @@ class LocalRequests:
 
     def query(self, call: QueryCall, now: float) -> bool:
         """Send the read `call`. Return whether it was passed to the local replica."""
-        query, group = call.query, call.route.group
+        query = call.query
+        group = call.route.group
         replica = None if self._is_closed else self._manager.replicas.get(group)
         is_local = replica is not None and call.arm in ("get", "range", "txn")
         if replica is not None and not replica.is_leader and query.consistency != STALE:
-            # Below that level, the replica would reject every read.
+            # A follower serves linearizable reads only from this feature level on.
             is_local = is_local and self._manager.directory.level >= TXN_QUERY_LEVEL
             if is_local:
                 query.any_replica = True
@@ -101,7 +103,8 @@ class LocalRequests:
         route = call.route
         replica = None if self._is_closed else self._manager.replicas.get(route.group)
         is_leader = replica is not None and replica.is_leader
-        # The library opens a session if there is none.
+        # A command is encoded with its session. Without a usable session it stays unencoded and
+        # goes to the library, which opens one.
         session = route.session if is_leader and not call.encoded else None
         if session is not None and session.usable(now) and session.has_capacity():
             call.encode_with(session)
@@ -137,23 +140,25 @@ class LocalRequests:
         return self._last_id
 
     def _flush(self) -> None:
-        batches, self._batches, user = self._batches, {}, self._user()
+        batches, self._batches = self._batches, {}
+        user = self._user()
         for (group, is_urgent), batch in batches.items():
             if batch.commands:
-                ids, commands = tuple(batch.command_ids), b"".join(batch.commands)
+                ids = tuple(batch.command_ids)
+                commands = b"".join(batch.commands)
                 proposed = Proposed(self._stream, group, ids, commands, is_urgent, user)
                 if not self._requests.propose(proposed, batch.command_bytes):
                     self._reject(batch.command_ids, Error(code=BUSY))
             if batch.queries:
-                ids, queries = tuple(batch.query_ids), tuple(batch.queries)
-                queried = Queried(self._stream, group, ids, queries, user)
+                ids = tuple(batch.query_ids)
+                queried = Queried(self._stream, group, ids, tuple(batch.queries), user)
                 if not self._requests.query(queried, batch.query_bytes):
                     self._reject(batch.query_ids, Error(code=BUSY))
         if self._timer is None and self.pending:
             self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep)
 
     def _receive(self, reply: Reply) -> None:
-        if not reply.ids:
+        if not reply.ids:  # an empty reply reports that a long scan is still running
             self._scanning_at[reply.group] = self._loop.time()
         for index, request_id in enumerate(reply.ids):
             call: Any = self.pending.pop(request_id, None)
@@ -169,6 +174,7 @@ class LocalRequests:
                 call.promise.set_result(call.decode(Result.FromString(result)))
 
     def _forward(self, call: Request, error: Error) -> None:
+        """Pass `call` to the library, because the local replica has failed it with `error`."""
         pending = self._caller.dispatcher.pending
         if call.promise.done():
             pending.give_up(call)
@@ -215,6 +221,9 @@ class LocalRequests:
         return call.arm == "range" and since is not None and now <= since + WAIT_SECONDS_MAX
 
     def _stop_scans(self, overdue: list[int], now: float) -> None:
+        """Stop the replicas' work on the `overdue` range reads. Fail those that were still running,
+        because their deadline has passed.
+        """
         by_group: dict[int, list[int]] = {}
         for request_id in overdue:
             call = self.pending.get(request_id)

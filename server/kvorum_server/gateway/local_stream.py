@@ -31,9 +31,7 @@ class LocalStream:
         stream.wake = self._deliver_soon
 
     def post(self, frame: bytes) -> None:
-        """Deliver the request `frame` to the node in this process, without using the network. If
-        the node rejects the frame, the stream fails.
-        """
+        """Pass `frame` to the node. If the node rejects it, the stream fails."""
         if self._failure is None:
             try:
                 self._stream.receive(frame)
@@ -41,13 +39,11 @@ class LocalStream:
                 self._fail(StreamBroken(str(error), Status.RESOURCE_EXHAUSTED.name))
 
     async def write(self, frame: bytes, /) -> None:
-        """Deliver the request `frame` to the node in this process, without using the network."""
         self.post(frame)
 
     async def read(self) -> bytes | None:
-        """Wait for the next frame that the node sends on this stream, and return it. Raise
-        StreamBroken if the stream is closed or has failed. If the callback given to ``deliver_to``
-        raised an exception, raise that one.
+        """Return the node's next frame. Raise StreamBroken if the stream is closed or has failed,
+        or the exception that the consumer has raised.
         """
         while not self._frames:
             if self._failure is not None:
@@ -57,9 +53,7 @@ class LocalStream:
         return self._frames.popleft()
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
-        """Register the callback `consumer` to receive this stream's incoming frames. If `consumer`
-        is None, the frames are queued for ``read``.
-        """
+        """Pass the incoming frames to `consumer`, or queue them for :meth:`read` if it is None."""
         self._consumer = consumer
         self._deliver_soon()
 

@@ -1,7 +1,6 @@
-"""A kvorum client that runs inside a node.
+"""The client library's ``AsyncClient``, adapted to run inside a node.
 
-Programs that do not use kvorum's client library may send a request to any node. The node uses this
-client to forward the request to the right leader, with the permissions of the program's user.
+The node uses it to forward a request to the right leader, with the permissions of the caller.
 """
 
 import asyncio
@@ -52,7 +51,8 @@ class ForwardingCaller(Caller):
     ) -> Pending[T]:
         for submission in batch.submissions:
             submission.origin = ORIGIN.get()
-        loop, seconds = asyncio.get_running_loop(), self.seconds(timeout)
+        loop = asyncio.get_running_loop()
+        seconds = self.seconds(timeout)
         future: asyncio.Future[T] = loop.create_future()
         call = CommandCall(route, batch, decoder, future, loop.time() + seconds, seconds)
         call.urgent = urgent
@@ -71,7 +71,8 @@ class ForwardingCaller(Caller):
         """Queue `query`."""
         query = Query.FromString(query.SerializeToString())  # several groups may share it
         query.origin = ORIGIN.get()
-        loop, seconds = asyncio.get_running_loop(), self.seconds(timeout)
+        loop = asyncio.get_running_loop()
+        seconds = self.seconds(timeout)
         future: asyncio.Future[T] = loop.create_future()
         call = QueryCall(route, query, decoder, future, loop.time() + seconds, seconds)
         self.local.query(call, loop.time())
@@ -79,9 +80,8 @@ class ForwardingCaller(Caller):
 
 
 class NodeClient(AsyncClient):
-    """The ``AsyncClient`` with which a node sends requests to the cluster on behalf of one user.
-
-    It opens connections with the function ``dial``, and ignores environment variables.
+    """Sends requests to the cluster on behalf of one user. It opens connections with `dial`, and
+    ignores environment variables.
     """
 
     _variables: Mapping[str, str] = {}
@@ -95,8 +95,8 @@ class NodeClient(AsyncClient):
         open_local: Callable[[Caller, Callable[[], Identity | None]], LocalRequests],
     ) -> None:
         async def dial_as_user(address: str, method: str) -> Dialled:
-            # The gateway has authenticated the caller. A node that rejects the token briefly has a
-            # different signing key, so the client retries.
+            # The gateway has authenticated the caller, so a rejected token means that the two nodes
+            # briefly have different signing keys. The client therefore always retries.
             return LoggedIn(await dial(address, method), lambda: True)
 
         self._environment = Environment(
@@ -108,13 +108,12 @@ class NodeClient(AsyncClient):
         super().__init__(address, tracing=False)
         assert isinstance(self._caller, ForwardingCaller)
         self.caller = self._caller
-        # A leader with a full disk may hand over its leadership, but one over its quota does not.
+        # A retry can succeed after a leader with a full disk has handed over its leadership. A
+        # leader over its quota does not hand over, so that error is returned immediately.
         self.caller.dispatcher.waits_for_space = lambda error: rule_of(error) != STORAGE_QUOTA
         self.local = self.caller.local = open_local(self.caller, lambda: self.user)
         self.user = user
-        """The user on whose behalf this client sends requests. Each new connection authenticates as
-        this user.
-        """
+        """The user as which each new connection authenticates."""
 
     async def close(self) -> None:
         """Fail all pending requests, and close the connections."""

@@ -14,17 +14,11 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 CREDENTIALS_CHECK_SECONDS = 1.0
 
 Interrupt: TypeAlias = Callable[[Error | None], None]
-"""The type of a callback that ends a running call. Its argument is the authorization error, or None
-if the call ends because the node is stopping.
-"""
+"""Ends a running call with an error, or with None because the node is stopping."""
 
 
 class Interrupted(Exception):
-    """The node has ended a running gRPC call, because the client is no longer authorized or because
-    the node is stopping.
-
-    ``error`` is the authorization error in the first case, and None in the second.
-    """
+    """The node has ended a running call. ``error`` is None if the node is stopping."""
 
     def __init__(self, error: Error | None) -> None:
         super().__init__(error)
@@ -32,8 +26,8 @@ class Interrupted(Exception):
 
 
 class OpenStreams:
-    """Tracks a node's long-running gRPC calls, such as watches and lock waits. It interrupts a call
-    whose client is no longer authorized.
+    """Tracks the long-running calls, such as watches and lock waits. An *endless* call is one that
+    may never finish by itself.
     """
 
     def __init__(self, guard: CallGuard) -> None:
@@ -83,11 +77,12 @@ class OpenStreams:
         identity: Identity | None,
         serve: Callable[[], Awaitable[None]],
     ) -> None:
-        """Serve a gRPC call that may wait indefinitely, by awaiting ``serve()``. Cancel the call
-        and raise Interrupted if the node stops or the client loses permission for the RPC `method`.
+        """Await ``serve()``. Cancel it and raise Interrupted if the node stops or the client loses
+        its permission for `method`.
         """
         reasons: list[Error | None] = []
         try:
+            # The timeout has no deadline. It only lets `interrupt` cancel this block.
             async with asyncio.timeout(None) as scope:
 
                 def interrupt(error: Error | None) -> None:
@@ -104,9 +99,7 @@ class OpenStreams:
             raise Interrupted(reasons[0])
 
     def begin_shutdown(self) -> None:
-        """End the calls that run indefinitely, such as watches, so that their clients resume on
-        another node.
-        """
+        """End the endless calls, so that their clients resume on another node."""
         self._is_stopping = True
         for calls in list(self._calls.values()):
             for interrupt, is_endless in list(calls.items()):
@@ -114,9 +107,7 @@ class OpenStreams:
                     interrupt(None)
 
     def close(self) -> None:
-        """End the calls that run indefinitely, such as watches, and stop the periodic check of
-        callers' credentials.
-        """
+        """End the endless calls, and stop checking credentials."""
         self.begin_shutdown()
         if self._timer is not None:
             self._timer.cancel()
@@ -148,10 +139,7 @@ class OpenStreams:
             self._timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, self._check_periodically)
 
     def _check_periodically(self) -> None:
-        """End the calls whose tokens have expired, and schedule the next check.
-
-        A timer is needed because a token can expire without any change to users or roles.
-        """
+        """Check on a timer, because a token can expire without any change to users or roles."""
         self._timer = None
         self.check_credentials()
         self._schedule_check()

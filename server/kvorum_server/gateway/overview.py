@@ -26,6 +26,7 @@ from kvorum_server.types import CATALOG_GROUP
 STATUS_SECONDS = 1.0
 """The timeout for a node's status."""
 TOKENS = 1 << 64
+"""The number of possible key hashes."""
 
 Json = dict[str, Any]
 
@@ -58,9 +59,7 @@ async def _transactions(
 
 
 def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] | None) -> Json:
-    """Return a JSON summary of the cluster from its `status` and its unfinished `transactions`.
-    `transactions` is None if they are unavailable.
-    """
+    """Return the overview as JSON. `transactions` is None if they are unavailable."""
     status_by_node = {node.identity: node for node in status.nodes}
     first = next(iter(status.nodes), None)
     members = {member.identity: member for node in status.nodes for member in node.members}
@@ -77,33 +76,32 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
         "level": first.level if first else 0,
         "fault_tolerance": dataclasses.asdict(fault_tolerance_of(status)),
         "undo_since": undo_since(status.nodes),
-        "archive_lag_seconds": max((one.lag_seconds for one in archives), default=None),
-        "archives": [dataclasses.asdict(one) for one in archives],
+        "archive_lag_seconds": max((archive.lag_seconds for archive in archives), default=None),
+        "archives": [dataclasses.asdict(archive) for archive in archives],
         "problems": [
-            {"severity": one.severity, "text": one.text, "remedy": one.remedy}
-            for one in problems_of(status)
+            {"severity": problem.severity, "text": problem.text, "remedy": problem.remedy}
+            for problem in problems_of(status)
         ],
         "nodes": sorted(nodes, key=lambda node: str(node["name"])),
         "partitions": _partitions(status.nodes, members, without_quorum),
-        "transactions": None
-        if transactions is None
-        else [
-            {
-                "id": one.id,
-                "outcome": one.outcome,
-                "age_seconds": one.age,
-                "partitions": one.groups,
-                "locks": one.locks,
-            }
-            for one in transactions
-        ],
+        "transactions": None if transactions is None else list(map(_transaction, transactions)),
+    }
+
+
+def _transaction(transaction: TransactionInfo) -> Json:
+    return {
+        "id": transaction.id,
+        "outcome": transaction.outcome,
+        "age_seconds": transaction.age,
+        "partitions": transaction.groups,
+        "locks": transaction.locks,
     }
 
 
 def _state(node: NodeStatus, without_quorum: set[int]) -> str:
-    if any(one.group in without_quorum for one in node.groups):
+    if any(replica.group in without_quorum for replica in node.groups):
         return "no quorum"
-    return "up" if all(one.leader for one in node.groups) else "no leader"
+    return "up" if all(replica.leader for replica in node.groups) else "no leader"
 
 
 def _node(
@@ -112,16 +110,16 @@ def _node(
     known: Json = {"name": member.name, "address": member.address, "zone": member.zone}
     if node is None:
         return {**known, "answers": False, "state": "not responding"}
-    groups = [one for one in node.groups if one.group != CATALOG_GROUP]
+    groups = [replica for replica in node.groups if replica.group != CATALOG_GROUP]
     lags = node.lags(status.nodes)
     return {
         **known,
         "answers": True,
         "state": _state(node, without_quorum),
         "version": node.version,
-        "leads": sum(one.role == "leader" for one in groups),
+        "leads": sum(replica.role == "leader" for replica in groups),
         "holds": len(groups),
-        "lag_entries": max((lags.get(one.group, 0) for one in groups), default=0),
+        "lag_entries": max((lags.get(replica.group, 0) for replica in groups), default=0),
         "uptime_seconds": node.uptime_seconds,
         "disk_bytes": node.disk_bytes,
         "disk_free_bytes": node.disk_free_bytes,
@@ -130,13 +128,13 @@ def _node(
         "watches": node.watches,
         "activity": [
             {
-                "ended_seconds_ago": one.ended_seconds_ago,
-                "per_second": one.answered / one.seconds,
-                "refused_per_second": one.refused / one.seconds,
-                "median_ms": one.median_ms,
-                "slow_ms": one.slow_ms,
+                "ended_seconds_ago": interval.ended_seconds_ago,
+                "per_second": interval.answered / interval.seconds,
+                "refused_per_second": interval.refused / interval.seconds,
+                "median_ms": interval.median_ms,
+                "slow_ms": interval.slow_ms,
             }
-            for one in node.activity
+            for interval in node.activity
         ],
     }
 
@@ -150,18 +148,22 @@ def _partitions(
     table = max((node.partitions for node in nodes), key=len, default=())
     replicas: dict[int, list[GroupStatus]] = {part.group: [] for part in table}
     for node in nodes:
-        for one in node.groups:
-            if one.group in replicas:
-                replicas[one.group].append(one)
+        for replica in node.groups:
+            if replica.group in replicas:
+                replicas[replica.group].append(replica)
     responding = {node.name for node in nodes}
     found = []
     for part in table:
         newest = max(
-            replicas[part.group], key=lambda one: (one.role == "leader", one.term), default=None
+            replicas[part.group],
+            key=lambda replica: (replica.role == "leader", replica.term),
+            default=None,
         )
         holders = newest.replicas if newest else ()
-        names = [members[one.identity].name for one in holders if one.identity in members]
-        leader = next((one for one in replicas[part.group] if one.role == "leader"), None)
+        names = [members[holder.identity].name for holder in holders if holder.identity in members]
+        leader = next(
+            (replica for replica in replicas[part.group] if replica.role == "leader"), None
+        )
         found.append(
             {
                 "partition": part.group,
@@ -170,7 +172,7 @@ def _partitions(
                 "leader": leader.leader if leader and part.group not in without_quorum else "",
                 "nodes": sorted(names),
                 "down": sorted(set(names) - responding),
-                "revision": max((one.revision for one in replicas[part.group]), default=0),
+                "revision": max((replica.revision for replica in replicas[part.group]), default=0),
             }
         )
     return found

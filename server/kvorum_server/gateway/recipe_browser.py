@@ -19,26 +19,24 @@ from kvorum_server.gateway.sdk import (
     recipe_prefix,
 )
 
-# Keep the type names of each page in alphabetical order. Stored keys start with the type name, and
-# pagination relies on key order.
+# Keep the kinds of each page in alphabetical order. Stored keys start with the kind, and pagination
+# relies on key order.
 KINDS = {
     "locks": ("lock", "read_write_lock", "semaphore"),
     "elections": ("election",),
     "queues": ("queue",),
 }
-"""Maps the name of a dashboard page to the object types that the page lists."""
+"""The kinds of recipe that each dashboard page lists."""
 NAMES_MAX = 20
 ENTRIES_MAX = 10
-"""The maximum number of clients or jobs that the dashboard lists for one lock, election or queue.
-"""
+"""The maximum number of clients or jobs that are listed for one recipe."""
 
 
 async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes) -> Json:
-    """Return a page of the locks, elections or queues that are in use. The `view` argument selects
-    which: ``"locks"``, ``"elections"`` or ``"queues"``.
+    """Return a page of the recipes that are in use. `view` is a key of KINDS, and a non-empty
+    `name` selects the recipes of that name.
 
-    If `name` is not empty, return only objects with that name. Pass an empty `after` for the first
-    page. For the next page, decode the result's ``next_base64`` field and pass it as `after`.
+    `after` is empty for the first page, and then the decoded ``next_base64`` of the previous one.
     """
     found: list[tuple[str, RecipeKey]] = []
     for kind in KINDS[view]:
@@ -60,7 +58,9 @@ async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes
     recipes = await asyncio.gather(*(_describe(client, kind, prefix) for kind, prefix in page))
     return {
         "recipes": [
-            one for one in recipes if one["count"] or one.get("consumers") or one.get("failed")
+            recipe
+            for recipe in recipes
+            if recipe["count"] or recipe.get("consumers") or recipe.get("failed")
         ],
         "next_base64": encode(page[-1][1]) if len(found) > NAMES_MAX else None,
     }
@@ -82,13 +82,13 @@ async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list
     items = [item for queue in queues for item in await _first_items(client, queue)]
     return [
         {
-            "token": one.token,
-            "mode": one.mode,
-            "lease": str(one.lease),
-            "state": one.state,
-            **preview(one.owner),
+            "token": contender.token,
+            "mode": contender.mode,
+            "lease": str(contender.lease),
+            "state": contender.state,
+            **preview(contender.owner),
         }
-        for one in contenders_of(items).values()
+        for contender in contenders_of(items).values()
     ][:ENTRIES_MAX]
 
 

@@ -26,10 +26,7 @@ DEFAULT_SECONDS: Final = 5.0
 """How long the cluster may spend on a call without a deadline."""
 RESPONSE_SECONDS_MIN: Final = 0.1
 RESPONSE_SECONDS_MAX: Final = 1.0
-"""The maximum time that is set aside, before a gRPC call's deadline, for sending the response.
-
-Normally a fifth of the remaining time is set aside; see :func:`cluster_timeout`.
-"""
+"""The bounds of the time that :func:`cluster_timeout` leaves for sending the response."""
 
 
 def cluster_timeout(remaining: float | None) -> float:
@@ -42,12 +39,13 @@ def cluster_timeout(remaining: float | None) -> float:
     if remaining is None:
         return DEFAULT_SECONDS
     reserve = min(max(remaining / 5, RESPONSE_SECONDS_MIN), RESPONSE_SECONDS_MAX)
-    return int(max(remaining - reserve, remaining / 2, 0.01) * 100 + 0.5) / 100
+    seconds = max(remaining - reserve, remaining / 2, 0.01)
+    return int(seconds * 100 + 0.5) / 100  # rounded to hundredths
 
 
 def parse(kind: type[M], request: bytes, config: Config) -> M:
-    """Parse the bytes `request` as a protobuf message of type `kind`. Raise InvalidRequest if the
-    message is malformed or has unknown fields, and LimitExceeded if it is too large.
+    """Parse `request`. Raise InvalidRequest if it is malformed or has unknown fields, and
+    LimitExceeded if it is too large.
     """
     if len(request) > config.request_bytes_max + REQUEST_MARGIN_BYTES:
         raise LimitExceeded(
@@ -67,7 +65,8 @@ def parse(kind: type[M], request: bytes, config: Config) -> M:
             raise LimitExceeded(rejection.error.message) from None
     message.DiscardUnknownFields()
     size = message.ByteSize()
-    # The sizes also differ if the client encodes a message differently.
+    # Discarding unknown fields shrinks the message. The size also differs from that of the request
+    # if the client encodes differently, so a second parse distinguishes the two cases.
     if size != len(request) and size != kind.FromString(request).ByteSize():
         raise InvalidRequest(
             f"the {kind.__name__} message has fields that this node does not know: upgrade "
@@ -82,9 +81,6 @@ def checked_key(key: bytes) -> bytes:
 
 
 def get_query(request: api.GetRequest, is_stale: bool) -> wire.Query:
-    """Convert the gRPC ``GetRequest`` `request` to the internal ``Query`` message. If `is_stale` is
-    set, the query allows a stale read.
-    """
     query = wire.Query()
     query.get.key = checked_key(request.key)
     if request.revision:
@@ -104,15 +100,19 @@ def add_request_id(command: wire.Submission, request_id: str) -> None:
 
 
 def _fill_put(command: wire.Submission, request: api.PutRequest) -> bytes:
-    put, key = command.put, checked_key(request.key)
+    put = command.put
+    key = checked_key(request.key)
     put.key, put.value = key, request.value
     if request.lease or request.ttl_ms or request.previous:
-        put.lease, put.ttl_ms, put.previous = request.lease, request.ttl_ms, request.previous
+        put.lease = request.lease
+        put.ttl_ms = request.ttl_ms
+        put.previous = request.previous
     return key
 
 
 def _fill_delete(command: wire.Submission, request: api.DeleteRequest) -> bytes:
-    command.delete.key, command.delete.previous = checked_key(request.key), request.previous
+    command.delete.key = checked_key(request.key)
+    command.delete.previous = request.previous
     return request.key
 
 
@@ -186,8 +186,7 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
 
 @dataclass(frozen=True, slots=True)
 class WriteMethod:
-    """The conversions for one gRPC write method, such as ``Put``: from its request to a replicated
-    command, and from the command's result to its response.
+    """Converts a write method's request to a command, and the command's result to its response.
 
     ``fill`` copies the request into the command and returns its key, or None for a txn.
     """

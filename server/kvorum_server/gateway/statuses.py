@@ -42,9 +42,7 @@ OLDEST_REVISION_KEY = "kvorum-oldest-revision"
 
 
 class LevelTooLow(KvorumError):
-    """A request needs a feature that the cluster has not enabled yet: the cluster-wide version
-    number (its feature level) is too low.
-    """
+    """A request needs a higher feature level than the cluster has."""
 
 
 HTTP_STATUSES = {
@@ -176,5 +174,6 @@ def grpc_failure_of(error: KvorumError) -> tuple[Status, str, Metadata]:
     metadata = [(ERROR_KEY, code)]
     if isinstance(error, Compacted):
         metadata.append((OLDEST_REVISION_KEY, str(error.oldest_revision)))
-    is_stopping = isinstance(error, ClientClosed)
-    return status, "the node is stopping; ask another one" if is_stopping else str(error), metadata
+    if isinstance(error, ClientClosed):
+        return status, "the node is stopping; ask another one", metadata
+    return status, str(error), metadata

@@ -54,7 +54,7 @@ async def serve_get(backend: Backend, message: bytes, context: TaskCall) -> None
             size = len(response)
             if context.can_send(size):
                 break
-            response = b""
+            response = b""  # free the memory, because any number of calls may wait
             await context.wait_for_capacity(size)
             backend.check_credentials("Store/Get")
             timeout = cluster_timeout(context.time_remaining())
@@ -72,9 +72,11 @@ async def serve_write(
     request_id = ""
     try:
         request: Any = parse(method.request, message, backend.config)
-        batch, timeout = wire.CommandBatch(), cluster_timeout(context.time_remaining())
+        timeout = cluster_timeout(context.time_remaining())  # admission may have taken time
+        batch = wire.CommandBatch()
         command = batch.submissions.add()
-        key, request_id = method.fill(command, request), request.request_id
+        key = method.fill(command, request)  # None for a txn
+        request_id = request.request_id
         table = await backend.table(timeout)
         group = table.group_of_txn(command.txn) if key is None else table.group_of(key)
         if request_id:
@@ -84,7 +86,8 @@ async def serve_write(
             result = await backend.read_txn(group, batch, timeout)
         else:
             result = await backend.command(group, batch, timeout, bool(request_id))
-        request_id = ""  # a retry would not repeat the reads that fail below
+        # The write is applied. If the reads below fail, do not suggest a retry with the same id.
+        request_id = ""
         if key is None and has_truncated_reads(command.txn, result.txn):
             await _complete_txn(backend, group, command.txn, result.txn, context)
     except UnknownOutcome as error:
@@ -135,13 +138,13 @@ class Streams:
         self._encoder = EventEncoder(encode_changes)
 
     async def scan(self, backend: Backend, message: bytes, context: TaskCall) -> None:
-        """Handle ``Scan``: stream the items of a key range, only as fast as the client
-        reads them.
-        """
+        """Handle ``Scan``. Pages are read only as fast as the client receives them."""
         with backend.count_scan(), backend.embedded() as client:
             request = parse(api.ScanRequest, message, backend.config)
             is_stale = request.HasField("max_staleness_ms")
-            start, end, prefix = request.start or None, request.end or None, request.prefix or None
+            start = request.start or None
+            end = request.end or None
+            prefix = request.prefix or None
             items = client.scan(
                 start,
                 end,
@@ -160,9 +163,7 @@ class Streams:
             await backend.send_pages(items.pages, source, context, post)
 
     async def watch(self, backend: Backend, message: bytes, context: TaskCall) -> None:
-        """Handle ``Watch``: stream the changes to a key or range, only as fast as the client reads
-        them.
-        """
+        """Handle ``Watch``."""
         with backend.count_watches(), backend.embedded() as client:
             request = parse(api.WatchRequest, message, backend.config)
             if request.from_revision and request.resume:
@@ -215,9 +216,7 @@ def _page_timeout(context: TaskCall) -> float:
 
 
 def _split(items: Iterable[Item]) -> Iterator[list[wire.Item]]:
-    """Yield the key-value `items` as lists of protobuf messages. Each list holds about
-    MESSAGE_BYTES of keys and values.
-    """
+    """Yield `items` as protobuf messages, in lists of about MESSAGE_BYTES."""
     part: list[wire.Item] = []
     size = 0
     for item in items:
@@ -234,7 +233,8 @@ def _split(items: Iterable[Item]) -> Iterator[list[wire.Item]]:
         size += len(item.key) + len(item.value)
         if size >= MESSAGE_BYTES:
             yield part
-            part, size = [], 0
+            part = []
+            size = 0
     if part:
         yield part
 
@@ -251,9 +251,7 @@ def _puts_message(items: list[wire.Item]) -> Message:
 
 
 async def serve_lease_call(name: str, backend: Backend, message: bytes, context: TaskCall) -> None:
-    """Serve a gRPC lease call, such as ``LeaseKeepAlive``, by sending its request to every
-    partition. `name` is the method's key in ``LEASE_METHODS``.
-    """
+    """Handle the method `name` of ``LEASE_METHODS``, by sending its request to every partition."""
     kind, method = LEASE_METHODS[name]
     timeout = cluster_timeout(context.time_remaining())
     is_urgent = name == "LeaseKeepAlive"

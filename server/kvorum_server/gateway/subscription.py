@@ -1,8 +1,8 @@
 """Delivers the watch events of a key range to a subscriber inside the node, once and in order.
 
 Events normally come from this node's own replicas, and are encoded only once for all subscribers.
-If this node has no up-to-date replica of a partition, it fetches the events from another node
-through the client library.
+If this node has no up-to-date replica of a partition, a *relay* fetches the events from another
+node through the client library.
 
 Events are not buffered. A subscriber that cannot accept more is *detached*, and only its position
 is kept. When it has capacity again, it calls ``attach`` and receives the missed events from the
@@ -44,27 +44,23 @@ def has_leader_contact(manager: ReplicaManager, group: int) -> bool:
 
 
 class EventBatch:
-    """Consecutive watch events of one partition. ``encoded`` holds the same events, serialized for
-    sending to clients.
-    """
+    """Consecutive events of one partition, and their encoding for clients."""
 
     def __init__(self, events: list[WatchEvent], encoded: bytes) -> None:
         self.events = events
         self.encoded = encoded
         self.last_revision = events[-1].item.mod_revision
         self.last_count = sum(event.item.mod_revision == self.last_revision for event in events)
-        """The number of events in this batch whose revision is ``last_revision``."""
+        """The number of events at ``last_revision``."""
         self.parts: dict[int, tuple[EventBatch, EventBatch]] = {}
-        """Cached results of ``EventEncoder.split``. Maps n to a pair of batches, which hold
-        ``self.events[:n]`` and ``self.events[n:]``.
-        """
+        """The cached results of ``EventEncoder.split``, by count."""
         self.revisions: list[EventBatch] = []
         """The cached result of ``EventEncoder.by_revision``."""
 
 
 class EventEncoder:
-    """Encodes lists of watch events with the function `encode`. Subscribers that receive the same
-    events in one event loop iteration share the result.
+    """Encodes events with `encode`. Subscribers that receive the same events in one event loop
+    iteration share the result.
     """
 
     def __init__(self, encode: Callable[[list[WatchEvent]], bytes]) -> None:
@@ -72,16 +68,11 @@ class EventEncoder:
         self._recent: dict[bytes, EventBatch] = {}
 
     def batch_of(self, events: list[WatchEvent]) -> EventBatch:
-        """Encode the watch `events`, and return an EventBatch with both the events and their
-        encoding.
-        """
         return EventBatch(events, self._encode(events))
 
     def split(self, batch: EventBatch, count: int) -> tuple[EventBatch, EventBatch]:
-        """Split `batch` into two batches after its first `count` watch events.
-
-        The result is cached, because several watches may share `batch` and split it at the same
-        point.
+        """Split `batch` after `count` events. The result is cached, because several watches may
+        split a shared batch at the same point.
         """
         parts = batch.parts.get(count)
         if parts is None:
@@ -102,8 +93,8 @@ class EventEncoder:
         return batch.revisions
 
     def shared_batch_of(self, watch_events: bytes) -> EventBatch:
-        """Decode the serialized ``WatchEvents`` message `watch_events` into an ``EventBatch``. The
-        result is cached until the end of the event loop iteration.
+        """Return the batch of a serialized ``WatchEvents`` message. It is cached until the end of
+        the event loop iteration.
         """
         batch = self._recent.get(watch_events)
         if batch is None:
@@ -118,19 +109,17 @@ class Subscriber(Protocol):
     """Receives the events of a subscription."""
 
     def can_accept(self, size: int) -> bool:
-        """Return whether this subscriber can accept `size` bytes of watch events now. Returning
-        False pauses delivery until ``Subscription.attach`` is called.
+        """Return whether `size` bytes can be delivered now. False pauses delivery until
+        ``Subscription.attach`` is called.
         """
         ...
 
     def deliver(self, batch: EventBatch) -> None:
-        """Receive the next `batch` of watch events. Each event is delivered only once, so an
-        implementation must process or store the whole batch.
-        """
+        """Process or store the whole `batch`, which is not delivered again."""
         ...
 
     def failed(self, error: KvorumError) -> None:
-        """Notify this subscriber that its watch has failed with `error`. No more events follow."""
+        """Handle the `error` that ended the watch. No more events follow."""
         ...
 
 
@@ -154,18 +143,18 @@ class Position:
     def advance(self, next_revision: int) -> None:
         """Record that all events before `next_revision` were delivered."""
         if next_revision > self.revision:
-            self.revision, self.seen, self.to_skip = next_revision, 0, 0
+            self.revision = next_revision
+            self.seen = self.to_skip = 0
 
     def rewind(self, revision: int) -> None:
-        """Move the watch's position back, so that events from `revision` on are delivered again.
-        Event delivery must first be stopped with ``Subscription.detach``.
-        """
-        self.revision, self.seen, self.to_skip = revision, 0, 0
+        """Deliver the events from `revision` on again. The subscription must be detached."""
+        self.revision = revision
+        self.seen = self.to_skip = 0
 
 
 class ProgressListener:
-    """A future-like object that calls `wake` when a watch progress notification arrives from
-    another node.
+    """Imitates a future for the client library, and calls `wake` when the wait for a progress
+    notification ends.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
@@ -173,32 +162,21 @@ class ProgressListener:
         self.is_waiting = False
 
     def done(self) -> bool:
-        """Return whether the wait for a watch progress notification is over. Also return True if no
-        notification was requested.
-        """
         return not self.is_waiting
 
     def set_result(self, result: object, /) -> None:
-        """End the wait for a watch progress notification, and schedule the callback that was passed
-        to the constructor. `result` is ignored.
-        """
         # The client library calls this method when the notification arrives, and also when the
         # watch stream ends.
         self.is_waiting = False
         asyncio.get_running_loop().call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """Stop waiting for a watch progress notification, because the request for it has failed.
-        `exception` is ignored.
-        """
         self.set_result(None)
 
 
 class WatchRelay:
-    """Receives one partition's watch events from another node, for use when this node's replica
-    cannot serve the watch.
-
-    The callback `wake` is called whenever new events arrive. Call :meth:`take` to get them.
+    """Receives one partition's events from another node. It calls `wake` when :meth:`take` has new
+    events or an error.
     """
 
     def __init__(self, caller: Caller, create: WatchCreate, wake: Callable[[], None]) -> None:
@@ -220,30 +198,25 @@ class WatchRelay:
         self._pump.flush_soon()
 
     def done(self) -> bool:
-        """Return whether new watch events or an error have arrived since the last :meth:`take`."""
+        """Return whether events or an error have arrived since the last :meth:`take`."""
         return self._is_woken
 
     def set_result(self, result: object, /) -> None:
-        """Signal that new watch events have arrived, by scheduling the callback that was passed to
-        the constructor.
-
-        This class imitates a future. `result` is ignored.
-        """
-        self._is_woken, self._woken_at = True, self._pump.loop.time()
+        self._is_woken = True
+        self._woken_at = self._pump.loop.time()
         self._pump.loop.call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """Signal that this watch has failed. :meth:`take` raises the error after it has returned
-        all buffered events.
-        """
+        """Wake the subscription. :meth:`take` raises the error after the buffered events."""
         self.set_result(None)
 
     def take(self) -> list[WatchEvent]:
-        """Remove and return the next buffered watch events, or an empty list. If the watch has
+        """Remove and return up to about RELAYED_BATCH_BYTES of buffered events. If the watch has
         failed and no events remain, raise its error.
         """
         self._is_woken = False
-        reader, events = self._reader, list[WatchEvent]()
+        reader = self._reader
+        events: list[WatchEvent] = []
         floor = reader.size_bytes - RELAYED_BATCH_BYTES
         while reader.size_bytes > floor and self._registry.take(reader, 1):
             events.append(cast(WatchEvent, reader.taken.popleft()[1]))
@@ -262,10 +235,8 @@ class WatchRelay:
         return 0 if self._reader.events else feed.revision
 
     def request_progress(self, delay_seconds: float) -> None:
-        """After `delay_seconds`, ask the node that serves this watch which revision it has reached.
-        Do nothing if such a request is already pending.
-
-        The ``wake`` callback is called when the reply arrives.
+        """Request a progress notification after `delay_seconds`, unless a request is pending. The
+        reply calls `wake`.
         """
         if not self._listener.is_waiting:
             self._listener.is_waiting = True
@@ -288,13 +259,11 @@ class WatchRelay:
 
 
 class Subscription:
-    """Watches a key range on one or more partitions, and delivers the events to `subscriber`.
+    """Delivers the events of the range in `wanted` to `subscriber`. `starts` has the first revision
+    of each watched partition.
 
-    The `wanted` argument is the watch request with the key range. `starts` maps each watched
-    partition to the first revision to deliver.
-
-    The optional callback `on_progress` is called whenever the watch may have reached a later
-    revision. It is also called soon after all events of a revision have been delivered.
+    `on_progress` is called whenever the watch may have reached a later revision, and soon after all
+    events of a revision have been delivered.
     """
 
     def __init__(
@@ -315,22 +284,17 @@ class Subscription:
         self._wanted = wanted
         # The watch on `positions[i]` is registered with the local replicas under the id i + 1.
         self.positions = [Position(group, revision) for group, revision in starts.items()]
-        """The watch's progress: one ``Position`` for each watched partition."""
         self._encoder = encoder
         self._watches = watches
         self._remote = remote
         self._identity = identity
         self._caller = caller
         self._stream: int | None = None
-        """The id under which this watch is registered with the node. None while event delivery is
-        stopped.
-        """
+        """The id under which the node knows this watch, or None while it is detached."""
         self._relays: dict[Position, WatchRelay] = {}
 
     def attach(self) -> None:
-        """Start delivering the changes of the watched keys to the subscriber. If delivery was
-        paused, continue after the last delivered event.
-        """
+        """Start delivering events, or continue after the last delivered event."""
         creates = [self._create(position) for position in self.positions]
         for number, create in enumerate(creates, 1):
             create.watch = number
@@ -352,11 +316,8 @@ class Subscription:
         self._relays.clear()
 
     def request_progress(self) -> None:
-        """Request a progress notification for each watched partition. Each reply updates the
-        revision that the watch has reached in that partition, and triggers the `on_progress`
-        callback.
-
-        Do nothing while event delivery is stopped by :meth:`detach`.
+        """Request a progress notification from each partition, unless detached. Each reply advances
+        a position and calls `on_progress`.
         """
         for position in self.positions:
             if position in self._relays:
@@ -365,18 +326,12 @@ class Subscription:
                 self._watches.request_progress(self._stream, position.group)
 
     def refresh_positions(self) -> None:
-        """Update the revision from which this watch would resume after a disconnect."""
-        # Only partitions whose events another node forwards to this node need an update. The
-        # progress notifications of that node report the new revision.
+        """Advance the positions of the relayed partitions to their reported progress."""
         for position, relay in self._relays.items():
             position.advance(relay.next_revision())
 
     def prefer_local_replicas(self, is_current: Callable[[int], bool]) -> None:
-        """Switch this watch from other nodes to this node's own replicas where possible.
-
-        `is_current` takes a partition's group id. It returns whether this node has a replica of
-        that partition that keeps up with its leader.
-        """
+        """Replace the relays if `is_current` reports a usable local replica for any of them."""
         # Switch even if the relay seems to work, because the other node may have lost its replica
         # of the partition. Attaching again tries the local replicas first.
         if any(is_current(position.group) for position in self._relays):
@@ -423,8 +378,8 @@ class Subscription:
                 self._on_progress()
 
     def _deliver(self, position: Position, batch: EventBatch) -> bool:
-        """Pass a `batch` of watch events to the subscriber. If the subscriber cannot accept it now,
-        pause delivery and return False.
+        """Pass `batch` to the subscriber, without the events that it already has. Return whether
+        the subscription is still attached.
         """
         if position.to_skip:
             # A client's event ID may count too many events, so later revisions are never skipped.
@@ -458,7 +413,11 @@ class Subscription:
     def _relay(self, position: Position) -> None:
         delay_seconds = PROGRESS_RETRY_SECONDS
         try:
-            while (relay := self._relays.get(position)) is not None and (events := relay.take()):
+            # Delivery can detach the subscription, which closes and removes the relay.
+            while (relay := self._relays.get(position)) is not None:
+                events = relay.take()
+                if not events:
+                    break
                 self._deliver(position, self._encoder.batch_of(events))
                 delay_seconds = 0.0
         except KvorumError as error:

@@ -23,15 +23,15 @@ kinds of login cannot share a client, because a password change invalidates only
 
 
 def key_of(identity: Identity | None) -> ClientKey:
-    """Return the dictionary key under which the client for the user `identity` is cached."""
     return None if identity is None else (identity.number, bool(identity.password_version))
 
 
 class UserClients:
     """A cache of one ``NodeClient`` per user, with which the node sends that user's requests.
 
-    Clients are created on demand with `create`. They may take a quarter of `connections_max`,
-    because each holds a stream at the leaders. Above that, the least recently used are closed.
+    Clients are created on demand with `create`. Their number is limited to a quarter of
+    `connections_max`, because each holds a stream at the leaders. Above that, the least recently
+    used idle clients are closed.
     """
 
     def __init__(
@@ -73,11 +73,7 @@ class UserClients:
 
     @contextlib.contextmanager
     def using(self, identity: Identity | None) -> Iterator[NodeClient]:
-        """Yield the cached client for the user `identity`, and keep it open during the ``with``
-        block.
-
-        Raise ClientClosed if the user has no client yet and the node is stopping.
-        """
+        """Yield the client of :meth:`get`, and keep it open during the ``with`` block."""
         client = self.get(key_of(identity), identity)
         self._in_use[client.caller] += 1
         try:
@@ -124,6 +120,5 @@ class UserClients:
 
 
 def _has_requests(client: NodeClient) -> bool:
-    """Return whether `client` has any request that is queued or still waits for its response."""
     dispatcher = client.caller.dispatcher
     return bool(dispatcher.pending.calls or client.local.pending)

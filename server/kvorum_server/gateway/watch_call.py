@@ -21,9 +21,7 @@ from kvorum_server.transport.waiting import wait_for_any
 
 
 def encode_changes(events: list[WatchEvent]) -> bytes:
-    """Encode the watch `events` as a ``Changes`` protobuf message. Its ``resume`` field, the
-    position at which a client would resume the watch, is left unset.
-    """
+    """Encode `events` as a ``Changes`` message without its ``resume`` field."""
     message = api.Changes()
     for event in events:
         kind = api.Change.PUT if event.item.version else api.Change.DELETE
@@ -35,9 +33,7 @@ def encode_changes(events: list[WatchEvent]) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _encode_resume(group: int, revision: int) -> bytes:
-    """Serialize a watch response (``Changes``) without events. It only tells the client to resume
-    partition `group` at `revision`.
-    """
+    """Encode a ``Changes`` message that has only the resume revision of `group`."""
     return api.Changes(resume={group: revision}).SerializeToString()
 
 
@@ -45,7 +41,7 @@ class WatchOutput(Protocol):
     """The response stream to which a watch sends its events."""
 
     def can_send(self, size: int) -> bool:
-        """Return whether `size` more bytes of watch events may be sent to the client now."""
+        """Return whether `size` bytes may be sent now."""
         ...
 
     async def wait_for_capacity(self, size: int) -> None:
@@ -53,9 +49,8 @@ class WatchOutput(Protocol):
         ...
 
     def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
-        """Send the watch events in `batch`, or a progress notification if `batch` is None.
-        `positions` gives, for each partition, the point from which the client could then resume the
-        watch.
+        """Send `batch`, or a progress notification if it is None. The client could then resume from
+        `positions`.
         """
         ...
 
@@ -68,21 +63,17 @@ class GrpcOutput:
         self._call = context.call
 
     def can_send(self, size: int) -> bool:
-        """Return whether the gRPC call may send `size` bytes now."""
         return self._call.can_send(size)
 
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until the gRPC call may send `size` bytes."""
         await self._context.wait_for_capacity(size)
 
     def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
-        """Send one gRPC message with the watch events in `batch`, if any. The message also has the
-        revision in each partition from which the client could resume the watch, taken from
-        `positions`.
-        """
         # Protobuf merges concatenated messages, so the client receives one `Changes` message with
         # the events and the resume revision of every partition.
-        resume = b"".join([_encode_resume(one.group, one.revision) for one in positions])
+        resume = b"".join(
+            [_encode_resume(position.group, position.revision) for position in positions]
+        )
         if batch is None:
             self._call.send(resume)
         else:
@@ -143,24 +134,18 @@ class WatchCall:
         self._output = output
         self._subscription = subscribe(self)
         self._detached: asyncio.Future[int | KvorumError]
-        """A future that completes when event delivery pauses or fails.
-
-        Delivery pauses if a batch of events does not fit in the send buffer. The result is then the
-        size of that batch in bytes. After a failure, the result is the error.
+        """Completes with the size of a batch that did not fit in the send buffer, or with the error
+        that ended the watch.
         """
         self._is_quiet = False
 
     async def run(
         self, progress_seconds: float, silence_seconds_max: float, is_current: Callable[[int], bool]
     ) -> None:
-        """Send watch events to the client until the call is cancelled. While there are no events,
-        send a progress notification about every `progress_seconds`.
+        """Send events until the call is cancelled, or raise a KvorumError if the watch fails.
 
-        `is_current` returns whether this node has a replica of a given partition that keeps up
-        with its leader.
-
-        Raise a KvorumError if the watch fails, for example Compacted if its events are no longer
-        stored.
+        While there are no events, send a progress notification about every `progress_seconds`.
+        `is_current` returns whether this node has a current replica of a partition.
         """
         self._output.send(None, self._subscription.positions)
         while True:
@@ -187,11 +172,8 @@ class WatchCall:
         self._is_quiet = True
 
     def can_accept(self, size: int) -> bool:
-        """Return whether the client's stream has buffer space for `size` more bytes of watch
-        events.
-
-        If it does not, also signal :meth:`run` to pause the watch. That method resumes the watch
-        when the client has read enough data to free the space.
+        """Return whether `size` bytes fit in the send buffer. If not, :meth:`run` waits for the
+        space and then resumes the watch.
         """
         if self._output.can_send(size):
             return True
@@ -199,10 +181,8 @@ class WatchCall:
         return False
 
     def deliver(self, batch: EventBatch) -> None:
-        """Send a `batch` of watch events to the client, with the position at which to resume."""
         self._is_quiet = False
         self._output.send(batch, self._subscription.positions)
 
     def failed(self, error: KvorumError) -> None:
-        """Wake the task that serves this watch, and pass it the `error` that ended the watch."""
         self._detached.set_result(error)
