@@ -57,7 +57,8 @@ def descriptor_of(name: str) -> MethodDescriptor:
 @cache
 def streaming_of(name: str) -> tuple[bool, bool]:
     """Return whether the request and the response of the method `name` are streams."""
-    descriptor, service = descriptor_of(name), ServiceDescriptorProto()
+    descriptor = descriptor_of(name)
+    service = ServiceDescriptorProto()
     descriptor.containing_service.CopyToProto(service)
     method = service.method[descriptor.index]
     return method.client_streaming, method.server_streaming
@@ -87,7 +88,8 @@ class EtcdApi:
         self._tasks = tasks
         self._keyspace: Keyspace | None = None
         self._leader: LeaderMonitor | None = None
-        kv, lease = KvService(node.config, reclaims), LeaseService(node.config)
+        kv = KvService(node.config, reclaims)
+        lease = LeaseService(node.config)
         queues = WaitQueues(node, kv, lease)
         services: dict[str, Mapping[str, EtcdMethod]] = {
             "KV": kv.methods,
@@ -118,9 +120,7 @@ class EtcdApi:
         }
 
     def keyspace(self) -> Keyspace:
-        """Return the ``Keyspace``, which maps etcd's keys to kvorum's stored keys. Raise EtcdError
-        if this node cannot serve etcd's API.
-        """
+        """Return the keyspace, or raise EtcdError if this node cannot serve etcd's API."""
         if self._keyspace is None:
             self._keyspace = Keyspace(self._node.manager, self._node.config.etcd_tag)
             self._leader = LeaderMonitor(self._node.manager, self._keyspace.group)
@@ -148,7 +148,9 @@ class EtcdApi:
             self._gateway.streams.end_requiring_leader(self._streams)
 
     def _context(self, name: str, exchange: Exchange, backend: Backend) -> Context:
-        context, leader = Context(exchange, backend, self.keyspace()), self._leader
+        """Return the context of a call. Raise EtcdError if it requires a leader that is missing."""
+        context = Context(exchange, backend, self.keyspace())
+        leader = self._leader
         if not backend.remote.requires_leader or leader is None or leader.has_leader:
             return context
         # The clients of a failed leader resume their streams here during the election. The Go
@@ -182,6 +184,7 @@ class EtcdApi:
             call.call.finish(failure.status, failure.message)
 
     async def _serve_stepped(self, name: str, backend: Backend, call: TaskCall) -> None:
+        """Like :meth:`_serve_in_task`, for a call that runs in a ``Stepper`` and so has no task."""
         method = self.methods[name]
         try:
             context = self._context(name, call, backend)
@@ -197,7 +200,8 @@ class EtcdApi:
             call.call.finish(failure.status, failure.message)
 
     def _bind(self, name: str, caller: RemoteCaller) -> OpenCall:
-        is_stepped, tasks = self.methods[name].is_stepped, self._tasks
+        is_stepped = self.methods[name].is_stepped
+        tasks = self._tasks
         serve = self._serve_stepped if is_stepped else self._serve_in_task
         run = partial(serve, name, self.backend(caller))
 

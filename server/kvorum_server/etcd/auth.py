@@ -96,11 +96,11 @@ class AuthService:
     # --- Authentication ---
 
     async def _authenticate(self, context: Context) -> None:
-        """Serve etcd's ``Authenticate`` call: verify a user name and password, and send a token."""
         message = await context.exchange.read() or b""
         check_size(message, context.backend)
         request = parse(etcd.AuthenticateRequest, message)
-        is_enabled, caller = self._manager.access.is_enforced, context.exchange.caller
+        is_enabled = self._manager.access.is_enforced
+        caller = context.exchange.caller
         with _login_errors(None if is_enabled else NOT_ENABLED):
             # The client is not logged in yet, so the limits on a user's calls do not apply.
             # `_logins` enforces its own limits on login attempts.
@@ -272,7 +272,7 @@ class AuthService:
             role = _find((await _read_accounts(context)).roles, request.role, ROLE_NOT_FOUND)
         permissions = (permission_of(grant, context.keyspace) for grant in role.grants)
         return etcd.AuthRoleGetResponse(
-            header=context.header(), perm=[one for one in permissions if one is not None]
+            header=context.header(), perm=[found for found in permissions if found is not None]
         )
 
     async def _delete_role(
@@ -310,8 +310,10 @@ class AuthService:
     ) -> etcd.AuthRoleRevokePermissionResponse:
         self._authorize(context, wire.Submission(change_role=wire.ChangeRole(name=request.role)))
         role = _find((await _read_accounts(context)).roles, request.role, ROLE_NOT_FOUND)
-        keys = request.key and context.keyspace.stored_range(request.key, request.range_end)
-        grant = next((one for one in role.grants if (one.key, one.range_end) == keys), None)
+        if not request.key:
+            raise EtcdError(PERMISSION_NOT_GRANTED)
+        keys = context.keyspace.stored_range(request.key, request.range_end)
+        grant = next((held for held in role.grants if (held.key, held.range_end) == keys), None)
         if grant is None:
             raise EtcdError(PERMISSION_NOT_GRANTED)
         if role.name == ROOT and grant == ALL_KEYS:
@@ -324,7 +326,8 @@ class AuthService:
 
     def _authorize(self, context: Context, change: wire.Submission) -> None:
         """Reject and audit `change` if the caller may not manage users."""
-        # The leader would deny the read of the accounts, whose audit record names no target.
+        # The leader would also deny the read of the accounts that comes first, but the audit record
+        # of that read would not name the user or role that the caller tried to change.
         identity = context.backend.identity
         if identity is not None and (reason := self._guard.denial(identity, "users")):
             self._guard.audit_denial(context.exchange.caller, identity.name, change, reason)
@@ -340,7 +343,8 @@ class AuthService:
         """Apply `command`, which changes a user or a role. Then wait briefly until this node
         enforces the change.
         """
-        manager, version = self._manager, self._local_accounts().version
+        manager = self._manager
+        version = self._local_accounts().version
         await change_catalog(context.client.caller, command, context.timeout())
 
         def is_applied() -> bool:
@@ -403,9 +407,7 @@ def _login_errors(failure: Failure | None = None) -> Iterator[None]:
 
 
 async def _wait_briefly(condition: Callable[[], bool]) -> None:
-    """Poll the function `condition` until it returns True. After ``APPLY_SECONDS_MAX`` seconds,
-    return without an error.
-    """
+    """Poll `condition` until it is true, or give up silently after APPLY_SECONDS_MAX."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(APPLY_SECONDS_MAX):
             while not condition():

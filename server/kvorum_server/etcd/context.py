@@ -31,11 +31,7 @@ def minor_version(version: str) -> str:
 
 
 class Exchange(Protocol):
-    """The interface through which one etcd API call reads its requests and sends its responses, as
-    serialized protobuf messages.
-
-    ``TaskCall`` implements this interface.
-    """
+    """The serialized requests and responses of one call. ``TaskCall`` implements it for gRPC."""
 
     @property
     def caller(self) -> RemoteCaller:
@@ -60,9 +56,7 @@ class Exchange(Protocol):
         ...
 
     def can_send(self, size: int) -> bool:
-        """Return whether a response message of `size` bytes can be queued for the client now
-        without exceeding the limits on unsent data.
-        """
+        """Return whether a response message of `size` bytes may be queued now."""
         ...
 
     async def wait_for_capacity(self, size: int) -> None:
@@ -88,7 +82,7 @@ class Context:
 
     @property
     def client(self) -> NodeClient:
-        """The user's client, for administration. Stepped methods must not use it."""
+        """The user's client, for administration. A method that ``is_stepped`` must not use it."""
         return self.backend.client()
 
     def after_write(self) -> "Context":
@@ -106,9 +100,7 @@ class Context:
         return min(cluster_timeout(self.exchange.time_remaining()), TIMEOUT_SECONDS_MAX)
 
     def header(self, revision: int = 0) -> etcd.ResponseHeader:
-        """Return an etcd response header that reports `revision`. If `revision` is 0, the header
-        reports the latest revision known to this node.
-        """
+        """Return a response header. A `revision` of 0 means the latest that this node knows."""
         header = etcd.ResponseHeader()
         self.keyspace.fill_header(header, revision)
         return header
@@ -139,6 +131,9 @@ class Context:
         return result
 
     async def _observe_leader(self) -> None:
+        """If another node leads, record the position in its last response, so that this node's
+        headers and replica keep up with the results that it has returned.
+        """
         keyspace = self.keyspace
         route = self.backend.leader_route(keyspace.group)
         if route is not None:
@@ -165,11 +160,11 @@ def batch_of(**command: Any) -> wire.CommandBatch:
 
 @dataclass(frozen=True, slots=True)
 class EtcdMethod:
-    """One method of etcd's API, such as ``Range``. The ``serve`` function handles one call: it
-    reads the requests and sends the responses.
+    """One method of etcd's API. ``serve`` reads the requests of a call and sends its responses.
 
     A call that ``is_endless`` may wait indefinitely. It ends when the node stops or the caller's
-    credentials become invalid. A gRPC call that ``is_stepped`` runs in a ``Stepper``.
+    credentials become invalid. A gRPC call that ``is_stepped`` runs in a ``Stepper`` instead of a
+    task.
     """
 
     serve: Callable[[Context], Awaitable[None]]
@@ -187,9 +182,7 @@ def parse(kind: type[M], message: bytes) -> M:
 
 
 def check_size(message: bytes, backend: Backend) -> None:
-    """Raise EtcdError if the serialized request `message` is larger than the server option
-    ``value_bytes_max`` allows.
-    """
+    """Raise EtcdError if the request `message` exceeds ``value_bytes_max``."""
     # The limit applies to the whole request, not to each value, because etcd does the same. Both
     # etcd's limit and `value_bytes_max` are 1.5 MiB by default.
     if len(message) > backend.config.value_bytes_max:
@@ -199,8 +192,8 @@ def check_size(message: bytes, backend: Backend) -> None:
 def unary(
     kind: type[M], handler: Callable[[Context, M], Awaitable[Any]], *, is_stepped: bool = False
 ) -> EtcdMethod:
-    """Wrap `handler` as an etcd API method with one request and one response. `kind` is the
-    request's message type. Each call counts against the limit on calls in flight.
+    """Wrap `handler` as a method with one request, of type `kind`, and one response. Each call
+    counts against the limit on calls in flight.
     """
 
     async def serve(context: Context) -> None:
@@ -217,7 +210,7 @@ def unary(
 
 
 def unimplemented(reason: str) -> EtcdMethod:
-    """Return a method that always fails with the status UNIMPLEMENTED and the message `reason`."""
+    """Return a method that always fails with UNIMPLEMENTED and `reason`."""
 
     async def serve(context: Context) -> None:
         await context.exchange.read()

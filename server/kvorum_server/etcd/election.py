@@ -47,7 +47,8 @@ class ElectionService:
     async def _proclaim(
         self, context: Context, request: etcd.ProclaimRequest
     ) -> etcd.ProclaimResponse:
-        txn, leader = _txn_for_leader(request), request.leader
+        txn = _txn_for_leader(request)
+        leader = request.leader
         put = etcd.PutRequest(key=leader.key, value=request.value, lease=leader.lease)
         txn.success.add(request_put=put)
         response = await self._kv.txn(context, txn)
@@ -67,10 +68,9 @@ class ElectionService:
         return etcd.LeaderResponse(header=first.header, kv=first.kvs[0])
 
     async def _observe(self, context: Context, request: etcd.LeaderRequest) -> NoReturn:
-        """Stream the election's current leader and its value to the client. Send an update whenever
-        the leader changes or publishes a new value.
-        """
-        query, sent = candidates_of(request.name, limit=1), etcd.KeyValue()
+        """Send the leader's key and value, and again whenever the leader or its value changes."""
+        query = candidates_of(request.name, limit=1)
+        sent = etcd.KeyValue()
         while True:
             first = await self._kv.range(context, query)
             revision = first.header.revision
@@ -82,23 +82,24 @@ class ElectionService:
                 )
                 if not events:
                     continue
-                leader, revision = etcd.KeyValue(), events[0].item.mod_revision
+                # The queue was empty, so the first event creates the leader's key.
+                leader = etcd.KeyValue()
+                revision = events[0].item.mod_revision
                 context.keyspace.fill_key_value(leader, events[0].item)
             if leader != sent:  # the same leader is read again after a compaction
                 await _send_leader(context, leader, revision)
             sent = await self._follow(context, leader, revision)
 
     async def _follow(self, context: Context, leader: etcd.KeyValue, after: int) -> etcd.KeyValue:
-        """Send the client each new value of the election leader's key, starting after the revision
-        `after`. Stop when the key is deleted or the next events have been compacted.
-
-        Return the last key-value pair that was sent, or `leader` if none was sent.
+        """Send each value of the key `leader` after the revision `after`, until the key is deleted
+        or its events are compacted. Return the last one sent, or else `leader`.
         """
         while events := await self._queues.next_events(context, leader.key, b"", after):
             for event in events:
                 if not event.item.version:
                     return leader
-                leader, after = etcd.KeyValue(), event.item.mod_revision
+                leader = etcd.KeyValue()
+                after = event.item.mod_revision
                 context.keyspace.fill_key_value(leader, event.item)
                 await _send_leader(context, leader, after)
         return leader
@@ -111,11 +112,10 @@ async def _send_leader(context: Context, leader: etcd.KeyValue, revision: int) -
 
 
 def _txn_for_leader(request: etcd.ProclaimRequest | etcd.ResignRequest) -> etcd.TxnRequest:
-    """Return a txn that succeeds only if the election leader's key, which ``request.leader``
-    identifies, still exists.
-    """
+    """Return a txn that succeeds only if the key of ``request.leader`` still exists."""
     if not request.HasField("leader"):
         raise EtcdError(MISSING_LEADER_KEY)
-    txn, leader = etcd.TxnRequest(), request.leader
+    txn = etcd.TxnRequest()
+    leader = request.leader
     txn.compare.add(key=leader.key, target=etcd.Compare.CREATE, create_revision=leader.rev)
     return txn

@@ -15,9 +15,7 @@ from kvorum_server.transport.status import Status
 
 
 class EtcdError(KvorumError):
-    """The exception that a handler raises to fail an etcd API call. The ``failure`` attribute holds
-    the gRPC status code and the message for the client.
-    """
+    """Fails a call of etcd's API with ``failure``."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)
@@ -25,9 +23,7 @@ class EtcdError(KvorumError):
 
 
 def kvorum_failure(status: Status, text: str) -> Failure:
-    """Build a gRPC error with `status` and the message "kvorum: " + `text`. Use this for errors
-    that have no equivalent in etcd.
-    """
+    """Return a failure that has no equivalent in etcd."""
     return Failure(status, f"kvorum: {text}")
 
 
@@ -51,9 +47,7 @@ def failure_of(error: KvorumError) -> Failure:
 
 
 def failure_of_rejection(error: Error, caller: RemoteCaller) -> Failure:
-    """Convert the authentication or authorization error `error` to etcd's equivalent. `caller` is
-    the client that was rejected.
-    """
+    """Return etcd's equivalent of the authentication or authorization `error` of `caller`."""
     if error.code == UNAUTHENTICATED:
         if caller.token:
             return INVALID_TOKEN

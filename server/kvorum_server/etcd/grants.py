@@ -38,15 +38,14 @@ def grant_of(permission: etcd.Permission, keyspace: Keyspace) -> wire.Grant:
 
 
 def permission_of(grant: wire.Grant, keyspace: Keyspace) -> etcd.Permission | None:
-    """Convert the kvorum permission `grant` to an etcd ``Permission``, limited to the keys that
-    etcd's clients can see. Return None if the grant covers no such key.
-    """
+    """Return the part of `grant` that etcd's clients can see, or None if there is none."""
     kind = TYPES_OF_ACCESS[grant.read, grant.write]
     if not grant.range_end:
         key = keyspace.visible_key(grant.key)
         return etcd.Permission(permType=kind, key=key) if keyspace.holds(grant.key) else None
     first, last = keyspace.stored_range(SMALLEST_KEY, TO_THE_END)
-    start, end = max(grant.key, first), grant.range_end
+    start = max(grant.key, first)
+    end = grant.range_end
     if not keyspace.holds(start) or (end != TO_THE_END and end <= start):
         return None
     is_open = end == TO_THE_END or (last != TO_THE_END and end >= last)

@@ -50,18 +50,13 @@ class ObjectSplitter:
 
     @property
     def buffered_bytes(self) -> int:
-        """The number of bytes that :meth:`feed` has buffered and :meth:`take` has not
-        consumed yet.
-        """
         return len(self._buffer)
 
     def feed(self, data: bytes) -> None:
-        """Append `data`, the next bytes of the JSON stream, to the buffer."""
         self._buffer += data
 
     def take(self) -> bytes | None:
-        """Remove the next complete JSON object from the buffer, and return its bytes. Return None
-        if more data is needed.
+        """Remove and return the next complete object, or return None if more data is needed.
 
         Raise EtcdError if the object is too large, or if the next value is not an object.
         """
@@ -85,8 +80,8 @@ class ObjectSplitter:
         return text
 
     def _scan(self) -> bool:
-        """Continue scanning the buffer for the closing brace of its first JSON object. Return
-        whether that brace was found.
+        """Continue the search for the first object's closing brace, and return whether it was
+        found.
         """
         buffer = self._buffer
         while True:
@@ -96,16 +91,21 @@ class ObjectSplitter:
                 self._position = content.end()
                 if not buffer.startswith(b'"', self._position):
                     return False
-                self._position, self._is_in_string = self._position + 1, False
+                self._position += 1
+                self._is_in_string = False
             token = _TOKEN.search(buffer, self._position)
             if token is None:
                 self._position = len(buffer)
                 return False
-            self._position, self._tokens = token.end(), self._tokens + 1
+            self._position = token.end()
+            self._tokens += 1
             if self._tokens > TOKENS_MAX:
                 raise EtcdError(REQUEST_TOO_LARGE)
             self._is_in_string = token[0] == b'"'
-            self._depth += (token[0] == b"{") - (token[0] == b"}")
+            if token[0] == b"{":
+                self._depth += 1
+            elif token[0] == b"}":
+                self._depth -= 1
             if not self._depth:
                 return True
 
@@ -139,7 +139,7 @@ def _known_fields(document: object, descriptor: Any) -> dict[str, Any]:
         if value is None:
             continue
         if field.message_type is not None and isinstance(value, list):
-            value = [_known_fields(one, field.message_type) for one in value]
+            value = [_known_fields(element, field.message_type) for element in value]
         elif field.message_type is not None:
             value = _known_fields(value, field.message_type)
         elif field.type == FieldDescriptor.TYPE_BYTES:
@@ -149,10 +149,7 @@ def _known_fields(document: object, descriptor: Any) -> dict[str, Any]:
 
 
 def _checked_base64(value: object, field: str) -> str:
-    """Validate that `value` is a base64 string, and return it without line breaks.
-
-    Raise EtcdError if `value` is invalid. `field` is the JSON field name for the error message.
-    """
+    """Return the base64 `value` of `field` without line breaks, or raise EtcdError."""
     reason = f"the field {field!r} must be a string in standard base64 with padding"
     if not isinstance(value, str):
         raise invalid_json(reason)
@@ -174,6 +171,7 @@ def encode_response(message: Message) -> Iterator[str]:
     for number, (field, value) in enumerate(message.ListFields()):
         yield "," if number else "{"
         if field.message_type is None:
+            # Encode a message that has only this field, and remove its braces.
             yield _encode_whole(type(message)(**{field.name: value}))[1:-1]
         elif isinstance(value, Message):
             yield f'"{field.name}":'

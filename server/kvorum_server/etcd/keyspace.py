@@ -56,12 +56,7 @@ class Keyspace:
     # --- Keys ---
 
     def stored_key(self, key: bytes) -> bytes:
-        """Convert an etcd client's `key` to the key that kvorum stores, by adding the configured
-        key prefix, if any.
-
-        Raise EtcdError if `key` is empty or starts with a zero byte, which is reserved for internal
-        keys.
-        """
+        """Return the stored form of `key`. Raise EtcdError if it is empty or reserved."""
         if not key:
             raise EtcdError(EMPTY_KEY)
         if key.startswith(RESERVED):
@@ -84,9 +79,7 @@ class Keyspace:
         return stored.startswith(self.prefix) and stored >= self.prefix + FIRST_KEY
 
     def visible_key(self, stored: bytes) -> bytes:
-        """Convert the kvorum key `stored` to the key that etcd's clients see, by removing the
-        configured key prefix, if any.
-        """
+        """Return the key that etcd's clients see for `stored`."""
         return stored.removeprefix(self.prefix)
 
     def fill_key_value(self, target: etcd.KeyValue, item: wire.Item) -> None:
@@ -117,7 +110,8 @@ class Keyspace:
         machine = None if replica is None else replica.machine
         if not isinstance(machine, KvMachine):
             return Hold(lambda: None)
-        cleaner, revision = machine.cleaner, machine.status().compacted_revision
+        cleaner = machine.cleaner
+        revision = machine.status().compacted_revision
         cleaner.hold(revision)
         return Hold(lambda: cleaner.release(revision))
 
@@ -125,9 +119,7 @@ class Keyspace:
 
     @property
     def term(self) -> int:
-        """The highest Raft term that this node has seen in the partition that stores etcd's
-        keys.
-        """
+        """The highest term that this node has seen in the partition."""
         replica = self._manager.replicas.get(self.group)
         if replica is not None:
             self._term = max(self._term, replica.consensus.term)
@@ -169,12 +161,11 @@ class Keyspace:
     def observe(self, term: int, revision: int) -> None:
         """Record a term and a revision from the leader's response."""
         self._knows_leader_revision |= revision > 0
-        self._term, self._revision = max(self._term, term), max(self._revision, revision)
+        self._term = max(self._term, term)
+        self._revision = max(self._revision, revision)
 
     def fill_header(self, header: etcd.ResponseHeader, revision: int = 0) -> None:
-        """Set the cluster id, member id, Raft term and revision in an etcd response `header`. If
-        `revision` is 0, use the latest revision known to this node.
-        """
+        """Fill in `header`. A `revision` of 0 means the latest that this node knows."""
         header.cluster_id = self.cluster_id
         header.member_id = self._manager.identity
         header.revision = revision or self.revision

@@ -26,10 +26,7 @@ from kvorum_server.transport.status import Status
 
 
 class KvService:
-    """Implements etcd's KV service: reads, writes and compaction.
-
-    Other etcd services also call the methods of this class.
-    """
+    """Serves the ``KV`` methods. The lock and election services also call them."""
 
     def __init__(self, config: Config, reclaims: ReclaimService) -> None:
         self._reclaims = reclaims
@@ -45,7 +42,8 @@ class KvService:
 
     async def put(self, context: Context, request: etcd.PutRequest) -> etcd.PutResponse:
         """Set a key."""
-        batch, response = wire.CommandBatch(), etcd.PutResponse()
+        batch = wire.CommandBatch()
+        response = etcd.PutResponse()
         fill_put(batch.submissions.add().put, request, context.keyspace)
         result = (await context.command(batch)).put
         context.keyspace.fill_header(response.header, result.revision)
@@ -64,12 +62,14 @@ class KvService:
                 deleted.header.CopyFrom(outer.header)
                 return deleted
         key, end = context.keyspace.stored_range(request.key, request.range_end)
-        response, size_bytes = etcd.DeleteRangeResponse(), 0
+        response = etcd.DeleteRangeResponse()
+        size_bytes = 0
         identity = _delete_id(context, key, end)
         while key:
             batch = wire.CommandBatch()
             delete = batch.submissions.add().delete_range
-            delete.key, delete.range_end, delete.previous = key, end, request.prev_kv
+            delete.key, delete.range_end = key, end
+            delete.previous = request.prev_kv
             delete.id = identity
             try:
                 result = (await context.command(batch)).delete_range
@@ -82,7 +82,8 @@ class KvService:
                 raise
             add_deleted(response, result, context.keyspace)
             context.keyspace.fill_header(response.header, result.revision)
-            key, size_bytes = result.next_key, size_bytes + result.ByteSize()
+            key = result.next_key
+            size_bytes += result.ByteSize()
             if key and size_bytes > self._reader.response_bytes_max:
                 reason = (
                     f"the first {response.deleted} keys were deleted, but their values exceed half "
@@ -94,11 +95,16 @@ class KvService:
     async def txn(self, context: Context, request: etcd.TxnRequest) -> etcd.TxnResponse:
         """Evaluate the compares and run one branch atomically."""
         count_operations(request, context.backend.config)
-        batch, operations = wire.CommandBatch(), operations_of(request)
+        batch = wire.CommandBatch()
+        operations = operations_of(request)
         fill_txn(batch.submissions.add().txn, request, context.keyspace)
         if context.backend.identity is not None:
             await _authorize_past_reads(context, operations)
-        reads = [one.request_range for one in operations if one.HasField("request_range")]
+        reads = [
+            operation.request_range
+            for operation in operations
+            if operation.HasField("request_range")
+        ]
         is_read_only = len(reads) == len(operations)
         if not reads:
             return await self._run_txn(context, request, batch, is_read_only)
@@ -107,7 +113,8 @@ class KvService:
                 with context.keyspace.hold_history():
                     return await self._run_txn(context, request, batch, is_read_only)
             except Compacted:
-                # A replica on another node has no hold, so it may have served the reads too late.
+                # The history is held only on this node, so another node may have compacted the
+                # txn's revision. A read-only txn at the current revision can safely run again.
                 if not is_read_only or any(read.revision > 0 for read in reads):
                     raise
 
@@ -188,11 +195,8 @@ class KvService:
 
 
 async def _run_read_only(context: Context, batch: wire.CommandBatch) -> wire.TxnResult:
-    """Run the read-only txn in `batch`, and return its result once there is buffer space to send
-    it to the client.
-
-    If the send buffer is full, discard the result to save memory, wait for space, and run the txn
-    again.
+    """Return the result of a read-only txn once the client's send buffer has space for it. To save
+    memory, a result that must wait is discarded and read again.
     """
     while True:
         result = (await context.read_txn(batch)).txn

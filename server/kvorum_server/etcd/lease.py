@@ -72,12 +72,11 @@ class LeaseService:
         raise EtcdError(TIMED_OUT)
 
     async def _keep_alive(self, context: Context) -> None:
-        """Serve etcd's ``LeaseKeepAlive`` stream: renew the lease that each request names, and
-        respond in request order.
-
-        Requests that arrive together are written to the Raft log as one entry.
+        """Renew the lease of each request, and respond in order. Requests that arrive together
+        share one log entry.
         """
-        exchange, backend = context.exchange, context.backend
+        exchange = context.exchange
+        backend = context.backend
         leases: list[int] = []
         with backend.count_watches():
             while (message := await exchange.read()) is not None:
@@ -92,8 +91,10 @@ class LeaseService:
     async def _time_to_live(
         self, context: Context, request: etcd.LeaseTimeToLiveRequest
     ) -> etcd.LeaseTimeToLiveResponse:
-        keyspace, response = context.keyspace, etcd.LeaseTimeToLiveResponse(ID=request.ID)
-        limit, next_key = self._config.scan_page_keys_max if request.keys else 0, b""
+        keyspace = context.keyspace
+        response = etcd.LeaseTimeToLiveResponse(ID=request.ID)
+        limit = self._config.scan_page_keys_max if request.keys else 0
+        next_key = b""
         while True:
             query = wire.Query(lease=wire.LeaseQuery(lease=request.ID, limit=limit, key=next_key))
             result = (await context.query(query)).lease
@@ -102,7 +103,8 @@ class LeaseService:
                     header=context.header(), ID=request.ID, TTL=UNKNOWN_TTL
                 )
             response.keys.extend(map(keyspace.visible_key, filter(keyspace.holds, result.keys)))
-            if not (next_key := result.next_key):
+            next_key = result.next_key
+            if not next_key:
                 break
         keyspace.fill_header(response.header)
         response.TTL = result.lease.remaining_ms // 1000
@@ -112,7 +114,8 @@ class LeaseService:
     async def _leases(
         self, context: Context, request: etcd.LeaseLeasesRequest
     ) -> etcd.LeaseLeasesResponse:
-        response, after = etcd.LeaseLeasesResponse(), 0
+        response = etcd.LeaseLeasesResponse()
+        after = 0
         while True:
             result = (await context.query(wire.Query(leases=wire.LeasesQuery(after=after)))).leases
             for lease in result.leases:
@@ -128,5 +131,6 @@ def _respond(context: Context, leases: list[int], ttls_ms: list[int]) -> None:
     response = etcd.LeaseKeepAliveResponse()
     context.keyspace.fill_header(response.header)
     for index, lease in enumerate(leases):
-        response.ID, response.TTL = lease, math.ceil(ttls_ms[index] / 1000)
+        response.ID = lease
+        response.TTL = math.ceil(ttls_ms[index] / 1000)
         context.exchange.post(response.SerializeToString())

@@ -42,10 +42,7 @@ NO_HASHES = "etcd's hashes are not available; run 'kvorum verify' to compare the
 POLL_SECONDS = 0.02
 """How often MoveLeader checks whether the target has become the leader."""
 STATUS_SECONDS = 1.0
-"""The timeout, in seconds, for asking the other nodes which of them is the leader.
-
-A node needs to ask when it serves etcd's ``Status`` call but has no replica of the etcd API's keys.
-"""
+"""The timeout for querying the other nodes for the leader, if this node has no replica."""
 
 
 class MaintenanceService:
@@ -77,7 +74,8 @@ class MaintenanceService:
         }
 
     async def _status(self, context: Context, request: etcd.StatusRequest) -> etcd.StatusResponse:
-        status, header = self._node_status(), context.header()
+        status = self._node_status()
+        header = context.header()
         unflushed_bytes = self._node.engine.data_size().unflushed_bytes
         response = etcd.StatusResponse(
             header=header,
@@ -88,9 +86,12 @@ class MaintenanceService:
             dbSizeQuota=status.storage_quota_bytes,
             raftTerm=header.raft_term,
             errors=status.alarms,
-            isLearner=any(one.learner for one in status.members if one.identity == status.identity),
+            isLearner=any(
+                member.learner for member in status.members if member.identity == status.identity
+            ),
         )
-        replica = next((one for one in status.groups if one.group == context.keyspace.group), None)
+        group = context.keyspace.group
+        replica = next((held for held in status.groups if held.group == group), None)
         if replica is None:
             response.leader = await _remote_leader(context)
         else:
@@ -113,7 +114,8 @@ class MaintenanceService:
         raise EtcdError(AUTOMATIC_ALARMS)
 
     def _active_alarms(self, group: GroupId) -> list[etcd.AlarmType]:
-        manager, alarms = self._node.manager, []
+        manager = self._node.manager
+        alarms = []
         replica = manager.replicas.get(group)
         is_full = manager.disk_full or manager.space.is_over_quota
         if is_full or (replica is not None and replica.quorum_is_full()):
@@ -128,7 +130,8 @@ class MaintenanceService:
         self, context: Context, request: etcd.DefragmentRequest
     ) -> etcd.DefragmentResponse:
         """Delete the hidden revisions on all nodes, and free the disk space on this node."""
-        keyspace, revisions = context.keyspace, {}
+        keyspace = context.keyspace
+        revisions = {}
         # As in etcd, a node without a leader can still be defragmented.
         if keyspace.can_hide and keyspace.has_leader:
             command = batch_of(compact=Compact(mode=Compact.DELETE_HIDDEN))
@@ -141,10 +144,9 @@ class MaintenanceService:
     async def _move_leader(
         self, context: Context, request: etcd.MoveLeaderRequest
     ) -> etcd.MoveLeaderResponse:
-        """Handle etcd's ``MoveLeader`` call: transfer leadership from this node to the requested
-        member, and wait until that member is the leader.
-        """
-        manager, group = self._node.manager, context.keyspace.group
+        """Transfer the leadership from this node, and wait until the target leads."""
+        manager = self._node.manager
+        group = context.keyspace.group
         replica = manager.replicas.get(group)
         if replica is None or not replica.is_leader:
             raise EtcdError(NOT_LEADER)
@@ -162,9 +164,7 @@ class MaintenanceService:
 
 
 async def _remote_leader(context: Context) -> int:
-    """Query all nodes to find the leader of the partition that stores the etcd API's keys. Return
-    the leader's node id, or 0 if no leader is found.
-    """
+    """Query all nodes, and return the identity of the leader with the highest term, or 0."""
     caller = context.client.caller
     status = await cluster_status(
         caller.environment.dial,

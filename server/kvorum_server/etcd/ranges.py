@@ -19,27 +19,22 @@ MEDIUM_READS_MAX = 8
 """The maximum number of multi-page range responses that a node builds concurrently."""
 
 MEDIUM_BYTES = 8 << 20
-"""The size in bytes above which the response to a range read counts as large. To limit its memory
-use, a node builds only one large response at a time.
-"""
+"""A response above this size is *large*. A node builds only one at a time."""
 
 
 class _MustRestart(Exception):
-    """Aborts a large range read because the client's connection has too much unsent data.
-
-    ``RangeReader`` catches this exception and frees the partial response. It repeats the read when
-    the connection can send again.
+    """The client's send buffer is full, so a large read must free its response and start again
+    later.
     """
 
 
 class MemoryReservation:
-    """Reserves memory while the response to one range read is built. Call :meth:`grow` as the
-    response grows, and :meth:`close` before sending it.
+    """Bounds the memory of one response while it is built. Call :meth:`grow` as the response grows,
+    and :meth:`close` before sending it.
 
-    To limit memory use, a large response is built only if the client's connection has space in its
-    send buffer. If there is no space and `can_restart` is true, :meth:`grow` raises
-    ``_MustRestart``, and the caller must repeat the read later. If `can_restart` is false,
-    :meth:`grow` waits for space, and raises Busy on timeout.
+    A multi-page response needs one of the node's MEDIUM_READS_MAX slots. A large one also needs the
+    node's lock and space in the client's send buffer. Without that space, :meth:`grow` raises
+    ``_MustRestart`` if `can_restart`. Otherwise it waits, and raises Busy on timeout.
     """
 
     def __init__(self, reader: "RangeReader", context: Context, *, can_restart: bool) -> None:
@@ -48,23 +43,17 @@ class MemoryReservation:
         self._can_restart = can_restart
         self._has_slot = self._has_lock = self._is_large = False
         self.finished_bytes = 0
-        """The total size of the key ranges that were already read for this response. The response
-        to a txn can contain several ranges.
-        """
+        """The size of the ranges of this response that are complete. A txn can have several."""
         self.later_ranges = 0
         """The number of ranges that follow the current one."""
 
     @property
     def must_wait(self) -> bool:
-        """Whether :meth:`acquire` would block, because the node is already running the maximum
-        number of multi-page range reads.
-        """
+        """Whether :meth:`acquire` would block."""
         return not self._has_slot and self._reader.medium_reads.locked()
 
     async def acquire(self) -> None:
-        """Acquire the semaphore that limits the node's concurrent multi-page range reads. Do
-        nothing if this ``MemoryReservation`` already holds the semaphore.
-        """
+        """Acquire a slot, unless this reservation has one."""
         if not self._has_slot:
             await self._reader.medium_reads.acquire()
             self._has_slot = True
@@ -111,9 +100,7 @@ class MemoryReservation:
                 self._release_lock()
 
     def close(self) -> None:
-        """Release the memory reserved for this range response, so that other range reads can use
-        it.
-        """
+        """Release the lock and the slot."""
         self._release_lock()
         if self._has_slot:
             self._has_slot = False
@@ -159,6 +146,7 @@ class RangeReader:
     async def range(self, context: Context, request: etcd.RangeRequest) -> etcd.RangeResponse:
         """Return the response to a ``Range`` call."""
         start, end = context.keyspace.stored_range(request.key, request.range_end)
+        # A plain read of one key needs no pages and no reservation.
         if not (
             end
             or request.count_only
@@ -243,10 +231,11 @@ class RangeReader:
         selection: RangeSelection,
         reservation: MemoryReservation,
     ) -> None:
-        """Read the remaining pages of the key range `span`, and add their keys to the response that
-        `selection` builds. `page` is the first page, which was already read.
+        """Add the pages of `span` that follow its first `page` to `selection`. Once `selection` is
+        full, only count the remaining keys.
         """
-        is_reverse, read = selection.is_reverse, page.count
+        is_reverse = selection.is_reverse
+        read = page.count
         total = page.total if page.HasField("total") else -1
         while page.next_key and not selection.is_full:
             await reservation.acquire()
@@ -266,17 +255,19 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
     """Run the first `query` of `request`. A serializable result is never older than a revision that
     this node has reported.
     """
-    keyspace, commits = context.keyspace, context.backend.commits
+    keyspace = context.keyspace
     if request.serializable and not keyspace.may_be_rolled_back:
         reported = keyspace.revision
         if keyspace.local_revision < reported:
-            await commits.apply(keyspace.group)
+            await context.backend.commits.apply(keyspace.group)
         local = keyspace.local_revision
         reported = max(reported, local)
-        # With a leader, a linearizable read decides, because a follower applies entries late.
+        # A follower applies entries late, so a revision that it lacks may exist. If there is a
+        # leader, the linearizable read below decides that.
         if local == reported < request.revision and not keyspace.has_leader:
             raise EtcdError(FUTURE_REVISION)
-        # A linearizable read waits until the replica has caught up.
+        # Read from any replica if the local one is up to date or there is none. Otherwise fall back
+        # to a linearizable read, which waits until the replica has caught up.
         if local in (0, reported) and request.revision <= reported:
             query.consistency = wire.Query.STALE
             result = await context.query(query)
@@ -289,22 +280,27 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
 
 
 async def _read_key(context: Context, request: etcd.RangeRequest, key: bytes) -> etcd.RangeResponse:
-    query, keyspace, exchange = wire.Query(), context.keyspace, context.exchange
+    keyspace = context.keyspace
+    exchange = context.exchange
+    query = wire.Query()
     query.get.key = key
     if request.revision > 0:
-        query.get.revision, query.get.rejects_hidden = request.revision, True
+        query.get.revision = request.revision
+        query.get.rejects_hidden = True
     while True:
-        found, response = (await _read(context, request, query)).get, etcd.RangeResponse()
+        found = (await _read(context, request, query)).get
+        response = etcd.RangeResponse()
         keyspace.fill_header(response.header, found.revision)
         if found.HasField("item"):
-            response.count, target = 1, response.kvs.add()
+            response.count = 1
+            target = response.kvs.add()
             keyspace.fill_key_value(target, found.item)
             if request.keys_only:
                 target.value = b""
         size_bytes = response.ByteSize()
         if exchange.can_send(size_bytes):
             return response
-        # The result is discarded, because any number of calls may wait.
+        # Drop every reference to the value, because any number of calls may wait.
         found, response, target = wire.GetResult(), etcd.RangeResponse(), etcd.KeyValue()
         await exchange.wait_for_capacity(size_bytes)
         context.backend.check_credentials("etcdserverpb.KV/Range")
@@ -316,7 +312,8 @@ def _range_query(span: Span, selection: RangeSelection | None) -> wire.Query:
     wanted = query.range
     wanted.key, wanted.range_end = span.start, span.end
     if span.revision:
-        wanted.revision, wanted.rejects_hidden = span.revision, True
+        wanted.revision = span.revision
+        wanted.rejects_hidden = True
     if selection is None:
         wanted.count_only = True
     else:

@@ -13,11 +13,14 @@ from kvorum_server.gateway.statuses import INVALID_TOKEN, Failure
 
 REASON: Final = f"rpc error: code = Unauthenticated desc = {INVALID_TOKEN.message}"
 OPEN_SECONDS: Final = 2.0
-"""How long the stream stays open. Unlike in etcd it ends, because its client is unknown."""
+"""How long the stream stays open. etcd keeps it open, but an unauthenticated client must not hold a
+stream indefinitely.
+"""
 
 
 async def cancel_watches(exchange: Exchange, keyspace: Keyspace) -> Failure:
-    """Report each requested watch as created and canceled. jetcd logs in again only then.
+    """Report each requested watch as created and canceled, because only that makes jetcd (etcd's
+    Java client) log in again.
 
     Return the failure that ends the stream.
     """

@@ -11,11 +11,13 @@ COLLECT_SECONDS_MAX = 0.01
 """How long renewals wait for the user's previous command, to share the next one."""
 
 SPLIT_SECONDS = 0.25
-"""How long a combined command may wait behind a sweep before each stream sends its own."""
+"""How long a combined command may wait behind a large delete before each stream sends its own."""
 
 
 class Renewal(Pending):
-    """The leases of one stream, and then their TTLs or the error. With neither, it must retry."""
+    """One stream's request to renew `leases`. If it completes with neither TTLs nor an error, the
+    stream must send its own command.
+    """
 
     def __init__(self, leases: list[int]) -> None:
         super().__init__()
@@ -30,17 +32,23 @@ class Renewals:
     def __init__(self, leases_max: int) -> None:
         self._leases_max = leases_max
         self._open: dict[object, list[Renewal]] = {}
+        """The renewals of the command that has not been sent yet, by user and origin."""
         self._sizes: dict[object, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._in_flight: dict[object, asyncio.Future[None]] = {}
 
     async def renew(self, context: Context, leases: list[int]) -> list[int]:
         """Renew `leases` and return their TTLs in milliseconds; 0 for a lease that has ended."""
-        key, renewal = (key_of(context.backend.identity), context.backend.origin), Renewal(leases)
+        key = (key_of(context.backend.identity), context.backend.origin)
+        renewal = Renewal(leases)
         size = self._sizes.get(key, 0) + len(leases)
         if key not in self._open or size > self._leases_max:
-            self._open[key], size = [], len(leases)
-            shared = Context(context.exchange, context.backend, context.keyspace, False)
+            self._open[key] = []
+            size = len(leases)
+            # The command serves several streams, so the deadline of this one must not apply.
+            shared = Context(
+                context.exchange, context.backend, context.keyspace, has_deadline=False
+            )
             task = asyncio.create_task(self._send(key, shared, self._open[key]))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -62,7 +70,7 @@ class Renewals:
         try:
             ttls_ms = await _renew_together(context, renewals)
         except PermissionDenied:
-            pass  # the cause may be one stream's lease
+            pass  # the cause may be one stream's lease, so each stream sends its own command
         except KvorumError as failure:
             error = failure
         done.set_result(None)
@@ -71,7 +79,9 @@ class Renewals:
         start = 0
         for renewal in renewals:
             end = start + len(renewal.leases)
-            renewal.ttls_ms, renewal.error, start = ttls_ms[start:end], error, end
+            renewal.ttls_ms = ttls_ms[start:end]
+            renewal.error = error
+            start = end
             renewal.complete()
 
 
@@ -79,13 +89,15 @@ async def _renew_together(context: Context, renewals: list[Renewal]) -> list[int
     """Return the TTLs of all leases, or none if one stream's lease may be delaying the others."""
     if len(renewals) == 1:
         return await _renew(context, renewals[0].leases)
-    task = asyncio.create_task(_renew(context, [lease for one in renewals for lease in one.leases]))
+    leases = [lease for renewal in renewals for lease in renewal.leases]
+    task = asyncio.create_task(_renew(context, leases))
     try:
         while True:
             await asyncio.wait([task], timeout=SPLIT_SECONDS)
             if task.done():
                 return task.result()
-            # During a sweep, the leader responds only if it can predict the result of every lease.
+            # During a large delete, the leader responds only if it can predict the result of every
+            # lease in the command.
             if context.keyspace.may_be_sweeping:
                 return []
     finally:

@@ -16,10 +16,7 @@ SORT_FIELDS: Final[dict[int, str]] = {
     etcd.RangeRequest.MOD: "mod_revision",
     etcd.RangeRequest.VALUE: "value",
 }
-"""Maps each ``sort_target`` of an etcd range request to the name of the field to sort by.
-
-``KEY`` maps to "", because the results are already in key order.
-"""
+"""The field to sort by for each ``sort_target``. Results are already in key order."""
 
 PAGE_LIMIT_MAX: Final = (1 << 32) - 1
 ITEM_OVERHEAD_BYTES: Final = 64
@@ -37,11 +34,11 @@ def has_filters(request: etcd.RangeRequest) -> bool:
 
 
 class RangeSelection:
-    """Builds etcd's ``RangeResponse`` from the pages of a range read, applying the request's
-    filters, sort order and limit.
+    """Builds `response` from the pages of a range read. The constructor raises EtcdError if
+    `request` is invalid.
 
-    It keeps at most the request's limit of items between pages, also if they must be sorted.
-    The constructor raises EtcdError if `request` is invalid.
+    Between pages it keeps at most the request's limit of items, or twice that if they must be
+    sorted.
     """
 
     def __init__(
@@ -57,9 +54,7 @@ class RangeSelection:
         self._is_descending = request.sort_order == etcd.RangeRequest.DESCEND
         self._has_filters = has_filters(request)
         self._candidates: list[etcd.KeyValue] = []
-        """The key-value pairs that have been collected for sorting. If the request has a limit, the
-        pairs that sort beyond that limit are dropped from time to time.
-        """
+        """The items to sort. Those that sort beyond the limit are dropped from time to time."""
         self.is_reverse = self._is_descending and not self._sort_field
         """Whether the caller must read the key range in descending key order."""
         self.can_shorten = self._limit > 0 and not self._sort_field
@@ -68,12 +63,11 @@ class RangeSelection:
         self.size_bytes = 0
 
     def fill_query(self, query: wire.Range) -> None:
-        """Prepare `query` to read the next page of keys. Its limit, direction, ``count_only`` and
-        ``keys_only`` are set from the client's range request.
-        """
+        """Set the options of `query` for reading the next page."""
         query.count_only = self._request.count_only
         query.keys_only = self._request.keys_only and self._sort_field != "value"
         query.reverse = self.is_reverse
+        # If the items need no processing, the replica encodes them directly in etcd's format.
         query.etcd_layout = not (self._keyspace.prefix or self._sort_field or self._has_filters)
         if self.stops_at_limit:
             query.limit = min(self._limit - len(self._response.kvs), PAGE_LIMIT_MAX)
@@ -103,15 +97,14 @@ class RangeSelection:
         self._response.more |= count > 0
 
     def add(self, page: wire.RangeResult) -> None:
-        """Add the keys in `page`, the next page of a range read, to the range response. Skip keys
-        that the request's filters or limit exclude.
-        """
+        """Add the next `page`, without the keys that the filters or the limit exclude."""
         response = self._response
         response.count += page.count
         if page.HasField("etcd_items"):
             encoded = page.etcd_items.SerializeToString()
             response.MergeFromString(encoded)
-            self.size_bytes += len(encoded) + page.count * ITEM_OVERHEAD_BYTES * bool(encoded)
+            if encoded:  # a page that only counts has no items
+                self.size_bytes += len(encoded) + page.count * ITEM_OVERHEAD_BYTES
             return
         items: Sequence[wire.Item] = page.items[:]
         if self._has_filters:
@@ -120,7 +113,8 @@ class RangeSelection:
             self._add_candidates(items)
             return
         if self._limit and len(response.kvs) + len(items) > self._limit:
-            items, response.more = items[: self._limit - len(response.kvs)], True
+            items = items[: self._limit - len(response.kvs)]
+            response.more = True
         for item in items:
             self._keyspace.fill_key_value(response.kvs.add(), item)
         if len(items) == len(page.items):
@@ -153,8 +147,8 @@ class RangeSelection:
             self._response.more = True
 
     def finish(self) -> None:
-        """Complete the range response after the last page has been added. If the keys need sorting,
-        sort them and apply the request's limit.
+        """Complete the response after the last page: sort the keys if necessary, and apply the
+        limit.
         """
         if not self._sort_field:
             return

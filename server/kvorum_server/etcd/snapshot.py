@@ -41,7 +41,8 @@ class SnapshotStream:
     async def drain(self) -> None:
         """Send the buffered bytes, as fast as the client reads."""
         while self._unsent:
-            # The size is unknown in advance, and some clients stop reading at 0.
+            # The total size is unknown in advance. Some clients stop reading when `remaining_bytes`
+            # is 0, so it always includes the final hash.
             remaining_bytes = max(len(self._unsent) - BLOB_BYTES, 0) + SHA256_BYTES
             await self._send(bytes(self._unsent[:BLOB_BYTES]), remaining_bytes)
             del self._unsent[:BLOB_BYTES]
@@ -53,7 +54,8 @@ class SnapshotStream:
         await self._send(self._hash.digest(), 0)
 
     async def _send(self, blob: bytes, remaining_bytes: int) -> None:
-        exchange, config = self._context.exchange, self._context.backend.config
+        exchange = self._context.exchange
+        config = self._context.backend.config
         try:
             async with asyncio.timeout(UNREAD_SECONDS_MAX):
                 await exchange.wait_for_capacity(len(blob))

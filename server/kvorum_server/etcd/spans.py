@@ -22,7 +22,13 @@ class Span(NamedTuple):
         return self._replace(end=key + b"\x00") if is_reverse else self._replace(start=key)
 
 
+def _end_of(span: Span) -> bytes:
+    """Return the exclusive end of `span`, also if it selects a single key."""
+    return span.end or span.start + b"\x00"
+
+
 def _is_before(key: bytes, end: bytes) -> bool:
+    """Return ``key < end``, where TO_THE_END is greater than every key."""
     return key != TO_THE_END and (end == TO_THE_END or key < end)
 
 
@@ -34,10 +40,11 @@ def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
     >>> [tuple(span) for span in overlay(Span(b"a", b"z", 1), [Span(b"c", b"d")], 2)]
     [(b'a', b'c', 1), (b'c', b'd', 2), (b'd', b'z', 1)]
     """
-    position, end = base.start, base.end or base.start + b"\x00"
+    position = base.start
+    end = _end_of(base)
     spans = []
     for other in sorted(others):
-        other_end = other.end or other.start + b"\x00"
+        other_end = _end_of(other)
         stop = other_end if _is_before(other_end, end) else end
         if not _is_before(position, stop) or not _is_before(other.start, stop):
             continue

@@ -30,25 +30,20 @@ from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.open_streams import CREDENTIALS_CHECK_SECONDS
 from kvorum_server.gateway.sdk import prefix_end
 from kvorum_server.gateway.statuses import PERMISSION_DENIED, Failure
-from kvorum_server.gateway.subscription import (
-    EventBatch,
-    EventEncoder,
-    has_current_replica,
-)
+from kvorum_server.gateway.subscription import EventBatch, EventEncoder
 
 DEFAULT_TTL_SECONDS: Final = 60
-"""The TTL of the lease that the node creates when a lock or election request does not specify a
-lease. That lease is never renewed.
-"""
+"""The TTL of the lease that is created for a request without one. It is never renewed."""
 
 
 def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
-    """Wrap `handler` as a unary API method that may block indefinitely, such as ``Lock``. `kind` is
-    the protobuf message class of the request.
+    """Wrap `handler` as a method that may block indefinitely, such as ``Lock``. `kind` is the type
+    of its request.
     """
 
     async def serve(context: Context) -> None:
-        exchange, backend = context.exchange, context.backend
+        exchange = context.exchange
+        backend = context.backend
         message = await exchange.read() or b""
         check_size(message, backend)
         # The call must be able to leave the queue after the client's deadline.
@@ -77,9 +72,7 @@ def candidates_of(name: bytes, *, limit: int = 0) -> etcd.RangeRequest:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A client that holds or waits for a lock, or takes part in an election. The fields describe
-    the client's key in the wait queue at the revision ``revision``.
-    """
+    """A key in a queue, as read at ``revision``."""
 
     key: bytes
     lease: int
@@ -87,15 +80,11 @@ class Candidate:
     mod_revision: int
     revision: int
     predecessor: bytes
-    """The key of the client just ahead of this one in the wait queue. It is empty if this client is
-    first, and so holds the lock or has won the election.
-    """
+    """The key just ahead in the queue. Empty for the first key, which is the owner."""
 
 
 class _NextEvents:
-    """Stores the first batch of events that a watch delivers, or the watch's error if it fails
-    first.
-    """
+    """A subscriber that stores only the first batch of events, or the error."""
 
     def __init__(self) -> None:
         self.result: asyncio.Future[list[WatchEvent] | KvorumError] = asyncio.Future()
@@ -112,9 +101,7 @@ class _NextEvents:
 
 
 class WaitQueues:
-    """Manages the queues of clients that wait for a lock or for the leadership of an election. Each
-    client is represented by one key.
-    """
+    """Joins and leaves the queues of locks and elections."""
 
     def __init__(self, node: NodeParts, kv: KvService, lease: LeaseService) -> None:
         self._node = node
@@ -151,11 +138,13 @@ class WaitQueues:
                     raise EtcdError(if_deleted)
                 candidate = found
                 if not found.predecessor and found.mod_revision != joining.result().revision:
-                    # Another call has written the key last, and would delete it when cancelled.
+                    # Another call with the same lease has written the key last, and would delete it
+                    # when cancelled. Writing the key again prevents that (see `_leave`).
                     joining = asyncio.create_task(self._join(context, name, found.lease, value))
                     candidate = await asyncio.shield(joining)
         except (KvorumError, asyncio.CancelledError):
-            # A revocation can first fail the wait and then cancel the call.
+            # Leaving is shielded, because revoking a permission can first fail the wait and then
+            # cancel the call.
             leaving = asyncio.create_task(self._undo_join(context, joining))
             self._leaving.add(leaving)
             leaving.add_done_callback(self._leaving.discard)
@@ -194,7 +183,8 @@ class WaitQueues:
             if not lease:
                 grant = etcd.LeaseGrantRequest(TTL=DEFAULT_TTL_SECONDS)
                 lease = (await self._lease.grant(context, grant)).ID
-            key, request = b"%s/%x" % (name, lease), etcd.TxnRequest()
+            key = b"%s/%x" % (name, lease)
+            request = etcd.TxnRequest()
             request.success.add(request_put=etcd.PutRequest(key=key, value=value, lease=lease))
             request.success.add(request_range=candidates_of(name))
             response = await self._kv.txn(context, request)
@@ -230,19 +220,21 @@ class WaitQueues:
         """Wait for the first events in the range after the revision `after`; return [] if they are
         compacted. `check` runs periodically and after the change, and may raise to end the wait.
         """
-        keyspace, backend, subscriber = context.keyspace, context.backend, _NextEvents()
+        keyspace = context.keyspace
+        backend = context.backend
+        subscriber = _NextEvents()
         key, end = keyspace.stored_range(key, end)
         wanted = WatchCreate(key=key, range_end=end, without_puts=without_puts)
         starts = {keyspace.group: after + 1}
         subscription = backend.subscribe(wanted, starts, self._encoder, subscriber)
-        check_seconds = self._node.config.watch_progress_interval_ms / 2000
+        check_seconds = self._node.config.watch_progress_interval_ms / 1000 / 2
         if backend.identity is not None:
             check_seconds = min(check_seconds, CREDENTIALS_CHECK_SECONDS)
         subscription.attach()
         try:
             while not subscriber.result.done():
                 subscription.refresh_positions()
-                subscription.prefer_local_replicas(partial(has_current_replica, self._node.manager))
+                subscription.prefer_local_replicas(backend.has_current_replica)
                 await asyncio.wait([subscriber.result], timeout=check_seconds)
                 check()
         finally:
@@ -258,9 +250,7 @@ class WaitQueues:
 def _find(
     queue: Sequence[etcd.KeyValue], key: bytes, lease: int, revision: int
 ) -> Candidate | None:
-    """Return the candidate with `key` and its predecessor in `queue`, as read at `revision`, or
-    None.
-    """
+    """Return the candidate with `key` in `queue`, which was read at `revision`, or None."""
     predecessor = b""
     for entry in queue:
         if entry.key == key:

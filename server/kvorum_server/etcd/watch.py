@@ -19,12 +19,7 @@ from kvorum_server.etcd.watcher import Buffers, Watcher, encode_events
 from kvorum_server.gateway.backend import NodeParts
 from kvorum_server.gateway.sdk import RESERVED
 from kvorum_server.gateway.statuses import COMPACTED, PERMISSION_DENIED, STOPPED, Failure
-from kvorum_server.gateway.subscription import (
-    EventEncoder,
-    Subscriber,
-    Subscription,
-    has_current_replica,
-)
+from kvorum_server.gateway.subscription import EventEncoder, Subscriber, Subscription
 from kvorum_server.transport.status import Status
 from kvorum_server.types import TO_THE_END
 
@@ -34,27 +29,18 @@ DUPLICATE_ID: Final = Failure(
 )
 
 REQUESTS_MAX: Final = 32
-"""The maximum number of received requests that are queued for processing on one watch stream.
-
-The queued requests are validated concurrently.
-"""
+"""The number of requests that one stream queues. They are validated concurrently."""
 RESUMED_BYTES: Final = 256 << 10
 RESUME_SECONDS: Final = 0.002
-"""The delay in seconds between resuming one batch of paused watches and the next.
-
-A watch is paused when its client reads too slowly. Each batch has about RESUMED_BYTES of events to
-send.
+"""The delay between batches of resumed watches, each with about RESUMED_BYTES of events. A watch is
+paused when its client reads too slowly.
 """
 BUSY_RETRY_SECONDS: Final = 0.05
 COMPACTED_DELAY_SECONDS: Final = 1.0
-"""How long to wait, in seconds, before sending a watch's "compacted" error if an immediate retry
-would fail in the same way. The delay keeps clients from retrying in a busy loop.
-"""
+"""The delay of a "compacted" error after which an immediate retry would fail in the same way."""
 
 Request: TypeAlias = etcd.WatchRequest | KvorumError
-"""The type of an item in a watch stream's request queue: either the client's parsed request, or the
-error with which that request will be rejected.
-"""
+"""A queued request, or the error with which it will be rejected."""
 
 
 class WatchService:
@@ -86,9 +72,8 @@ class WatchService:
 
 
 class WatchStream:
-    """Serves one call of etcd's streaming ``Watch`` method, which can carry many watches.
-
-    Events are sent from callbacks. All work that must wait runs in asyncio tasks.
+    """Serves one ``Watch`` call. Events are sent from callbacks, and work that must wait runs in
+    tasks.
     """
 
     def __init__(self, service: WatchService, context: Context) -> None:
@@ -97,26 +82,19 @@ class WatchStream:
         self._config = service.node.config
         self._watchers: dict[int, Watcher] = {}
         self._slots: list[contextlib.ExitStack] = []
-        """One place in the limits on watches for each watch but the first."""
+        """The holds on the watch limits: one for each watch but the first."""
         self._next_id = 0
         self._requests: asyncio.Queue[Request] = asyncio.Queue(REQUESTS_MAX)
         self._progress = ProgressRequests(self._watchers, self, context.keyspace)
         self._paused: dict[Watcher, int] = {}
-        """Maps each paused watch to the number of bytes of buffer space that it needs to resume.
-
-        The watch that was paused first comes first.
-        """
+        """The buffer space that each paused watch needs to resume, in the order of pausing."""
         self._has_paused = asyncio.Event()
         self._capacity = asyncio.Lock()
-        """The lock that a task holds while it waits for space in the stream's send buffer. The
-        stream supports only one such waiter at a time.
-        """
+        """Held while waiting for space in the send buffer, which supports only one waiter."""
         self._error: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
     async def run(self) -> None:
-        """Serve this ``Watch`` call until it is cancelled. If an error ends the call, raise that
-        error.
-        """
+        """Serve the call until it is cancelled, or raise the error that ends it."""
         jobs = (self._read_requests, self._handle_requests, self._resume_paused, self._tick)
         tasks = [asyncio.create_task(job()) for job in jobs]
         for task in tasks:
@@ -218,7 +196,8 @@ class WatchStream:
 
     def _range_of(self, request: etcd.WatchCreateRequest) -> tuple[bytes, bytes]:
         """Return the stored key range of a new watch. Raise EtcdError if `request` is invalid."""
-        key, range_end = request.key or RESERVED, request.range_end
+        key = request.key or RESERVED  # the smallest key, a single zero byte
+        range_end = request.range_end
         if request.start_revision < 0:
             raise EtcdError(COMPACTED)
         if range_end not in (b"", TO_THE_END) and range_end <= key:
@@ -278,7 +257,8 @@ class WatchStream:
         subscriber: Subscriber,
         on_progress: Callable[[], None],
     ) -> Subscription:
-        context, (key, range_end) = self._context, self._range_of(request)
+        context = self._context
+        key, range_end = self._range_of(request)
         wanted = WatchCreate(
             key=key,
             range_end=range_end,
@@ -310,14 +290,9 @@ class WatchStream:
     # --- Responder ---
 
     def can_send(self, size: int) -> bool:
-        """Return whether the stream has capacity for a response of `size` bytes."""
         return self._context.exchange.can_send(size)
 
     def send(self, watch_id: int, revision: int, fields: bytes = b"") -> None:
-        """Send a ``WatchResponse`` for the watch `watch_id`. `fields` holds further serialized
-        fields of the response. The header reports `revision`, or the current revision if `revision`
-        is 0.
-        """
         response = etcd.WatchResponse(watch_id=watch_id)
         self._context.keyspace.fill_header(response.header, revision)
         try:
@@ -326,22 +301,14 @@ class WatchStream:
             self._end(error)
 
     def paused(self, watcher: Watcher, size: int) -> None:
-        """Record that the watch `watcher` has paused because it could not send or buffer `size`
-        bytes of events. This stream resumes the watch later, when there is capacity to send them.
-        """
         self._paused[watcher] = size
         self._has_paused.set()
 
     def reported(self, watcher: Watcher) -> None:
-        """Record that the watch `watcher` has reported its progress. Respond to the client's
-        pending progress requests if no other watch still has to report.
-        """
         self._progress.reported(watcher)
 
     def failed(self, watcher: Watcher, error: KvorumError) -> None:
-        """Cancel the watch `watcher`, which has failed with `error`. If reconnecting can fix the
-        error, end the whole gRPC stream instead, so that the client reconnects.
-        """
+        """Cancel `watcher`. If reconnecting can fix `error`, end the whole stream instead."""
         if _ends_stream(error):
             self._end(error)
         elif (
@@ -383,9 +350,9 @@ class WatchStream:
         usable local replica. Raise TooStale, which ends the stream, if a relay is silent for too
         long.
         """
-        is_current = partial(has_current_replica, self._service.node.manager)
+        is_current = self._context.backend.has_current_replica
         while True:
-            await asyncio.sleep(self._config.watch_progress_interval_ms / 2000)
+            await asyncio.sleep(self._config.watch_progress_interval_ms / 1000 / 2)
             for watcher in self._watchers.values():
                 watcher.subscription.refresh_positions()
                 watcher.subscription.prefer_local_replicas(is_current)
@@ -394,9 +361,7 @@ class WatchStream:
 
 
 def _ends_stream(error: KvorumError) -> bool:
-    """Return whether `error` should end the whole watch stream. That applies to UNAVAILABLE and
-    UNAUTHENTICATED, from which a client recovers by opening a new stream.
-    """
+    """Return whether a client can recover from `error` by opening a new stream."""
     return failure_of(error).status in (Status.UNAVAILABLE, Status.UNAUTHENTICATED)
 
 

@@ -19,17 +19,13 @@ notifications, and rejections of a request to create a watch.
 """
 
 RESPONSES_MAX: Final = 64
-"""The maximum number of unanswered progress requests that one watch stream tracks. Further progress
-requests get no response of their own.
-"""
+"""The number of pending progress requests that are counted. Further ones get no response."""
 RETRY_SECONDS_MIN: Final = 0.002
 RETRY_SECONDS_MAX: Final = 0.25
 
 
 class ProgressRequests:
-    """Responds to the progress requests of one Watch stream, once all its watches are up to date.
-    `watchers` maps the id of each active watch to the watch.
-    """
+    """Responds once all `watchers`, the stream's active watches by id, are up to date."""
 
     def __init__(
         self, watchers: Mapping[int, Watcher], responder: Responder, keyspace: Keyspace
@@ -39,18 +35,14 @@ class ProgressRequests:
         self._keyspace = keyspace
         self._count = 0
         self._revision_min = 0
-        """The lowest revision that the next progress response may report. It is the store's
-        revision at the time of the client's latest progress request.
-        """
+        """The store's revision at the latest request. The response must not report a lower one."""
         self._awaited: set[Watcher] = set()
         """The watches that have not reported their progress since it was requested."""
         self._retry: asyncio.TimerHandle | None = None
         self._retry_seconds = RETRY_SECONDS_MIN
 
     def add(self) -> None:
-        """Handle a client's progress request, which asks up to which revision the watches on this
-        stream have sent their events. The response may be sent later.
-        """
+        """Handle a progress request. The response may be sent later."""
         self._count = min(self._count + 1, RESPONSES_MAX)
         self._revision_min = self._keyspace.revision
         # A poll of the watches that is already running or scheduled also serves this request.
@@ -58,8 +50,8 @@ class ProgressRequests:
             self._poll()
 
     def reported(self, watcher: Watcher) -> None:
-        """Record that the watch `watcher` has reported its progress or has ended. Once all watches
-        of the gRPC stream have done so, try to respond to the client's pending progress requests.
+        """Record that `watcher` has reported its progress or has ended. Try to respond if it was
+        the last.
         """
         if watcher in self._awaited:
             self._awaited.remove(watcher)
@@ -67,9 +59,7 @@ class ProgressRequests:
                 self._respond()
 
     def close(self) -> None:
-        """Stop handling the client's pending watch progress requests, without responding to
-        them.
-        """
+        """Drop the pending requests."""
         self._awaited.clear()
         if self._retry is not None:
             self._retry.cancel()
@@ -83,24 +73,24 @@ class ProgressRequests:
             self._respond()
 
     def _respond(self) -> None:
-        """Respond to the client's pending watch progress requests. Each response reports a revision
-        that all watches of the stream have reached.
-
-        If a watch is still behind or the stream's send buffer is full, check again later.
+        """Send a revision that all watches have reached. If a watch is behind or the send buffer is
+        full, poll again later.
         """
-        watchers, store_revision = self._watchers.values(), self._keyspace.revision
+        watchers = self._watchers.values()
+        store_revision = self._keyspace.revision
         for watcher in watchers:
             watcher.subscription.refresh_positions()
         revision = min(
             [watcher.complete_revision(store_revision) for watcher in watchers],
             default=store_revision,
         )
-        reached = [max(one.sent_revision, one.start_revision - 1) for one in watchers]
+        reached = [max(watcher.sent_revision, watcher.start_revision - 1) for watcher in watchers]
         needed = max([self._revision_min, *reached])
         if revision < needed or not self._responder.can_send(0):
             self._retry = asyncio.get_running_loop().call_later(self._retry_seconds, self._poll)
             self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
             return
-        count, self._count, self._retry_seconds = self._count, 0, RETRY_SECONDS_MIN
+        count, self._count = self._count, 0
+        self._retry_seconds = RETRY_SECONDS_MIN
         for _ in range(count):
             self._responder.send(NO_WATCH, revision)

@@ -29,7 +29,8 @@ def encode_events(keyspace: Keyspace, events: list[WatchEvent]) -> bytes:
     """
     response = etcd.WatchResponse()
     for event in events:
-        item, target = event.item, response.events.add()
+        item = event.item
+        target = response.events.add()
         keyspace.fill_key_value(target.kv, item)
         if not item.version:
             target.type = etcd.Event.DELETE
@@ -46,35 +47,28 @@ class Responder(Protocol):
         ...
 
     def send(self, watch_id: int, revision: int, fields: bytes = b"") -> None:
-        """Send a ``WatchResponse`` for the watch `watch_id` to the client, with `revision` in its
-        header. `fields` holds any other fields of the ``WatchResponse``, such as events, already
-        serialized as protobuf.
+        """Send a ``WatchResponse`` with `revision` in its header, or the current revision for 0.
+        `fields` holds its other fields, already serialized.
         """
         ...
 
     def paused(self, watcher: "Watcher", size: int) -> None:
-        """Notify this stream that the watch `watcher` has paused because it could not send or
-        buffer `size` bytes of events. The stream must resume the watch later, when there is
-        capacity to send them.
+        """Resume `watcher` once there is capacity for the `size` bytes that it could not send or
+        buffer.
         """
         ...
 
     def reported(self, watcher: "Watcher") -> None:
-        """Notify this stream that the watch `watcher` has updated its progress (the revision that
-        it has reached). The stream may then be able to respond to a pending progress request from
-        the client.
-        """
+        """Handle new progress of `watcher`, for which a progress request may be waiting."""
         ...
 
     def failed(self, watcher: "Watcher", error: KvorumError) -> None:
-        """Notify this stream that the watch `watcher` has failed with `error`."""
+        """Handle the `error` that ended `watcher`."""
         ...
 
 
 class Buffers:
-    """Limits the total memory that a node's watches use to buffer events. A watch buffers the
-    events of a revision until all of them have arrived.
-    """
+    """Limits the memory in which all watches of a node buffer incomplete revisions."""
 
     def __init__(self, config: Config) -> None:
         self.response_bytes_max = config.replies_bytes_max // 2
@@ -123,11 +117,12 @@ class Watcher:
         self.start_revision = self._position.revision
         self._batches: list[EventBatch] = []
         self._size = 0
-        """The total size, in bytes, of the encoded events that this watch has not sent yet."""
+        """The encoded size of ``_batches``, in bytes."""
         self._is_attached = False
         self._is_admitted = False
-        """Whether events may be sent without checking for space. Set by a response above
-        ``SMALL_REPLY_BYTES`` and cleared by the next :meth:`_advanced`, which bounds the exemption.
+        """Whether events may be sent without checking for space. Once a response above
+        ``SMALL_REPLY_BYTES`` has passed that check, the following ones are exempt until the next
+        :meth:`_advanced`.
         """
         self._resumed_revision = 0
         """The current revision when this watch last started or resumed."""
@@ -138,18 +133,18 @@ class Watcher:
 
     def resume(self) -> None:
         """Start or resume sending events."""
-        self._is_attached, self._resumed_revision = True, self._keyspace.revision
+        self._is_attached = True
+        self._resumed_revision = self._keyspace.revision
         self.subscription.attach()
 
     def stop(self) -> None:
-        """Stop sending watch events, and discard the buffered ones. When the watch resumes, it
-        reads the discarded events from the history again.
-        """
+        """Stop sending, and discard the buffered events. :meth:`resume` reads them again."""
         self._is_attached = self._is_admitted = False
         self.subscription.detach()
         if self._batches:
             self._position.rewind(_revision_of(self._batches[0].events[0]))
-        self._batches, self._size = [], 0
+        self._batches = []
+        self._size = 0
         self._buffers.resize(self, 0)
 
     def complete_revision(self, store_revision: int) -> int:
@@ -159,11 +154,13 @@ class Watcher:
         if self._batches:
             return _revision_of(self._batches[0].events[0]) - 1
         revision = self._position.revision
-        return 0 if store_revision + 1 < revision == self.start_revision else revision - 1
+        if revision == self.start_revision and revision > store_revision + 1:
+            return 0
+        return revision - 1
 
     def tick(self) -> None:
-        """Handle a tick of the periodic timer. Schedule a progress notification if the client has
-        requested such notifications and the watch has sent nothing for two ticks.
+        """Schedule a progress notification, if the client wants them, after two ticks without a
+        response.
         """
         self._quiet_ticks += 1
         if self._wants_progress and self._quiet_ticks >= 2:
@@ -171,9 +168,6 @@ class Watcher:
             self.subscription.request_progress()
 
     def _notify_if_due(self) -> None:
-        """Send the client a periodic progress notification if one is due. The notification reports
-        the revision up to which this watch has sent all events.
-        """
         if self._is_progress_due and self._responder.can_send(0):
             revision = self.complete_revision(self._keyspace.revision)
             if revision:
@@ -182,14 +176,11 @@ class Watcher:
     # --- Subscriber ---
 
     def can_accept(self, size: int) -> bool:
-        """Return True, because this watch accepts a batch of events of any size."""
-        # `_flush` checks for space in the gRPC stream's send buffer when a response is ready.
+        # Every batch is accepted. `_flush` checks for space when a response is ready.
         return True
 
     def deliver(self, batch: EventBatch) -> None:
-        """Buffer the watch events in `batch`. Send the buffered events whose revision is older than
-        the first event of `batch`, because those revisions are now complete.
-        """
+        """Buffer `batch`, and send the revisions before its first event, which are now complete."""
         first_revision = _revision_of(batch.events[0])
         self._batches.append(batch)
         self._size += len(batch.encoded)
@@ -202,6 +193,9 @@ class Watcher:
         self._responder.failed(self, error)
 
     def _advanced(self) -> None:
+        """Send the revisions that the subscription's progress has completed, and report that
+        progress.
+        """
         if self._batches:
             self._flush(self._position.revision)
         was_admitted, self._is_admitted = self._is_admitted, False
@@ -227,7 +221,8 @@ class Watcher:
                 return
             self._is_admitted |= size > SMALL_REPLY_BYTES
             self._send_revisions(ready, end_revision - 1)
-            self._batches, self._size = rest, sum([len(batch.encoded) for batch in rest])
+            self._batches = rest
+            self._size = sum([len(batch.encoded) for batch in rest])
             self._buffers.resize(self, 0)
         if self._size > self._buffers.response_bytes_max:
             reason = (
@@ -280,7 +275,9 @@ class Watcher:
         self._send(revision, fragments[-1])
 
     def _send(self, revision: int, fields: bytes) -> None:
-        self.sent_revision, self._quiet_ticks, self._is_progress_due = revision, 0, False
+        self.sent_revision = revision
+        self._quiet_ticks = 0
+        self._is_progress_due = False
         self._responder.send(self.id, revision, fields)
 
 
@@ -289,8 +286,8 @@ def _revision_of(event: WatchEvent) -> int:
 
 
 def _fragments(batches: list[EventBatch], size_max: int) -> Iterator[bytes]:
-    """Concatenate the serialized watch events in `batches`, and yield them in chunks of at most
-    `size_max` bytes. A single batch that exceeds that size is not split.
+    """Join the encoded `batches` into parts of at most `size_max` bytes. A larger batch is not
+    split.
     """
     part = b""
     for batch in batches:

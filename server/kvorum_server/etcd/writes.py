@@ -39,7 +39,8 @@ def fill_put(put: wire.Put, request: etcd.PutRequest, keyspace: Keyspace) -> Non
             raise EtcdError(VALUE_PROVIDED)
         if request.ignore_lease and request.lease:
             raise EtcdError(LEASE_PROVIDED)
-        put.lease, put.previous = request.lease, request.prev_kv
+        put.lease = request.lease
+        put.previous = request.prev_kv
         put.ignore_value, put.ignore_lease = request.ignore_value, request.ignore_lease
 
 
@@ -51,15 +52,18 @@ def count_operations(
     depth: int = 1,
 ) -> int:
     """Return `count` plus the compares and operations in `request` and its nested txns. Raise
-    EtcdError as soon as they exceed a limit. As in etcd, the longest list of each enclosing txn is
-    `used` of the limit for a list.
+    EtcdError as soon as they exceed a limit.
+
+    As in etcd, a txn's longest list (compare, success or failure) counts against the limit for the
+    lists of the txns nested in it. `used` is that sum for the enclosing txns.
     """
     if depth > TXN_DEPTH_MAX:
         # The leader could not parse a much deeper command, nor the others in the same frame.
         reason = f"txns are nested more than {TXN_DEPTH_MAX} levels deep; use fewer levels"
         raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
     lengths = len(request.compare), len(request.success), len(request.failure)
-    used, count = used + max(lengths), count + sum(lengths)
+    used += max(lengths)
+    count += sum(lengths)
     limit = config.transaction_operations_max
     if used > limit or count > TXN_TOTAL_FACTOR * limit:
         raise EtcdError(TOO_MANY_OPERATIONS)
@@ -102,12 +106,9 @@ def _fill_operation(operation: wire.Operation, request: etcd.RequestOp, keyspace
         delete = request.request_delete_range
         key, end = keyspace.stored_range(delete.key, delete.range_end)
         target = operation.delete_range
-        target.key, target.range_end, target.previous, target.atomic = (
-            key,
-            end,
-            delete.prev_kv,
-            True,
-        )
+        target.key, target.range_end = key, end
+        target.previous = delete.prev_kv
+        target.atomic = True
     elif kind == "request_txn":
         fill_txn(operation.txn, request.request_txn, keyspace)
     else:
@@ -119,10 +120,13 @@ def _fill_range(query: wire.Range, request: etcd.RangeRequest, keyspace: Keyspac
     selection = RangeSelection(request, etcd.RangeResponse(), keyspace)
     if request.revision > 0:
         # A txn cannot read a past range. It only validates the revision; the read follows later.
-        query.key, query.revision, query.count_only = key, request.revision, True
+        query.key = key
+        query.revision = request.revision
+        query.count_only = True
         query.rejects_hidden = keyspace.can_hide
         return
-    # A single key that does not fit into the result would reject the txn. A range is truncated.
+    # A single key is read as a range. If its value does not fit into the result, a range is only
+    # truncated and completed later, whereas the read of a key would make the txn fail.
     query.key, query.range_end = key, end or key + b"\x00"
     selection.fill_query(query)
     query.etcd_layout = False  # a txn ignores it, and older nodes do not know it
@@ -132,8 +136,10 @@ def operations_of(request: etcd.TxnRequest) -> list[etcd.RequestOp]:
     """Return the operations in both branches of `request`, with nested txns flattened."""
     found: list[etcd.RequestOp] = []
     for operation in request.success[:] + request.failure[:]:
-        is_txn = operation.HasField("request_txn")
-        found += operations_of(operation.request_txn) if is_txn else [operation]
+        if operation.HasField("request_txn"):
+            found += operations_of(operation.request_txn)
+        else:
+            found.append(operation)
     return found
 
 
@@ -163,9 +169,7 @@ def fill_put_response(
 def add_deleted(
     response: etcd.DeleteRangeResponse, result: wire.DeleteRangeResult, keyspace: Keyspace
 ) -> None:
-    """Add the `result` of one range deletion to etcd's `response`: the number of deleted keys and
-    any previous values.
-    """
+    """Add the count and the previous values in `result` to `response`."""
     response.deleted += result.deleted
     for item in result.previous[:]:
         keyspace.fill_key_value(response.prev_kvs.add(), item)
@@ -184,10 +188,11 @@ class MissingRead(NamedTuple):
 
 
 class TxnConversion:
-    """Converts kvorum's txn `result` to etcd's ``TxnResponse``, which is stored in ``response``.
+    """Converts a txn's `result` to etcd's ``response``.
+
     ``missing`` lists the range reads that the caller must still perform: reads of past revisions,
-    and reads that exceeded the size of one page. With `lacks_previous`, they include the previous
-    values, and the caller must then call :meth:`fill_previous`.
+    and reads that exceeded one page. With `lacks_previous`, they include the previous values, and
+    the caller must then call :meth:`fill_previous`.
     """
 
     def __init__(
@@ -209,13 +214,10 @@ class TxnConversion:
         keyspace.fill_header(self.response.header, result.revision)
         # A read saw the txn's earlier writes, and otherwise the revision before the txn.
         before = result.revision - 1 if self._written else result.revision
-        self.missing = [
-            MissingRead(
-                selection,
-                overlay(span._replace(revision=span.revision or before), written, result.revision),
-            )
-            for selection, span, written in self._reads
-        ]
+        self.missing: list[MissingRead] = []
+        for selection, span, written in self._reads:
+            base = span._replace(revision=span.revision or before)
+            self.missing.append(MissingRead(selection, overlay(base, written, result.revision)))
 
     def _convert(
         self, request: etcd.TxnRequest, result: wire.TxnResult, response: etcd.TxnResponse
@@ -225,24 +227,25 @@ class TxnConversion:
         response.header.SetInParent()
         branch = request.success if result.succeeded else request.failure
         for index, operation in enumerate(branch[:]):
-            one, target = result.results[index], response.responses.add()
+            outcome = result.results[index]
+            target = response.responses.add()
             kind = operation.WhichOneof("request")
             if kind == "request_put":
-                target.response_put.header.revision = one.put.revision
-                fill_put_response(target.response_put, one.put, keyspace)
+                target.response_put.header.revision = outcome.put.revision
+                fill_put_response(target.response_put, outcome.put, keyspace)
                 put = operation.request_put
                 self._add_write(Span(keyspace.prefix + put.key, b""), put.prev_kv, target)
             elif kind == "request_range":
-                self._convert_range(operation.request_range, one.range, target.response_range)
+                self._convert_range(operation.request_range, outcome.range, target.response_range)
             elif kind == "request_delete_range":
-                target.response_delete_range.header.revision = one.delete_range.revision
-                add_deleted(target.response_delete_range, one.delete_range, keyspace)
-                if one.delete_range.deleted:
+                target.response_delete_range.header.revision = outcome.delete_range.revision
+                add_deleted(target.response_delete_range, outcome.delete_range, keyspace)
+                if outcome.delete_range.deleted:
                     delete = operation.request_delete_range
                     start, end = keyspace.stored_range(delete.key, delete.range_end)
                     self._add_write(Span(start, end), delete.prev_kv, target)
             else:
-                self._convert(operation.request_txn, one.txn, target.response_txn)
+                self._convert(operation.request_txn, outcome.txn, target.response_txn)
 
     def _add_write(self, span: Span, wants_previous: bool, target: etcd.ResponseOp) -> None:
         if wants_previous and self._lacks_previous:
