@@ -1,1 +1,1 @@
-"""The node's HTTP/1.1 endpoints: probes, metrics and the dashboard."""
+"""The node's HTTP/1.1 endpoints: probes, metrics, the dashboard, REST and etcd's JSON gateway."""

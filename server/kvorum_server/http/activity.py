@@ -26,9 +26,7 @@ class ActivityLog:
         self._syncs = list(instruments.syncs.counts)
 
     def update(self, now: float) -> None:
-        """If INTERVAL_SECONDS have passed, store the request counts and latencies of that period
-        and start a new sampling interval.
-        """
+        """Store the current interval and start a new one, if INTERVAL_SECONDS have passed."""
         seconds = now - self._started_at
         if seconds < INTERVAL_SECONDS:
             return
@@ -44,12 +42,13 @@ class ActivityLog:
             slow_sync_ms=1000 * quantile(_since(self._syncs, syncs), SLOW_QUANTILE),
         )
         self._intervals.append((now, activity))
-        self._started_at, self._counts, self._refused, self._syncs = now, counts, refused, syncs
+        self._started_at = now
+        self._counts = counts
+        self._refused = refused
+        self._syncs = syncs
 
     def recent(self, now: float) -> list[Activity]:
-        """Return the request counts and latencies of the recent sampling intervals, oldest
-        first.
-        """
+        """Return the stored intervals, oldest first."""
         for ended_at, activity in self._intervals:
             activity.ended_seconds_ago = now - ended_at
         return [activity for _, activity in self._intervals]
@@ -57,7 +56,7 @@ class ActivityLog:
     def _totals(self) -> tuple[list[int], int]:
         counts = [0] * (len(BOUNDS) + 1)
         for histogram in self._instruments.requests.values():
-            counts = [total + one for total, one in zip(counts, histogram.counts, strict=True)]
+            counts = [total + count for total, count in zip(counts, histogram.counts, strict=True)]
         return counts, sum(self._instruments.refusals.values())
 
 

@@ -59,8 +59,8 @@ class SharedBuffers:
             self.has_capacity.set()
 
     async def next_part(self, texts: Iterator[str]) -> bytes:
-        """Return the next chunk of a JSON response, built from the strings that the iterator
-        `texts` yields. Every chunk except the last has at least ``PART_BYTES`` bytes.
+        """Join the next chunk of a JSON response from `texts`. Every chunk except the last has at
+        least PART_BYTES bytes.
         """
         # All API calls share this lock, and hold it across the sleep. The node therefore builds at
         # most one chunk per event loop iteration, so that many calls cannot stall it.
@@ -87,13 +87,10 @@ class ApiCalls:
             user=("user_connections_max", config.user_connections_max),
         )
         # The limits are separate, so that watches cannot keep out writes and lease renewals.
-        self._waiting_calls, self._other_calls = limit("HTTP watches"), limit("HTTP calls")
+        self._waiting_calls = limit("HTTP watches")
+        self._other_calls = limit("HTTP calls")
         self.running = 0
-        """The number of API calls in progress.
-
-        The HTTP server subtracts this number from its connection count, because API calls have
-        their own limits.
-        """
+        """The number of calls in progress, which the HTTP server's connection limit excludes."""
         self.is_stopping = False
         """Whether new calls must be rejected because the node is shutting down."""
 
@@ -169,9 +166,7 @@ class HttpExchange:
             self._add_unsent(len(message))
 
     async def _write_message(self, message: bytes) -> None:
-        """Write one queued response message to the client, and stop counting it as buffered. A
-        subclass may override this to change the encoding, for example to JSON.
-        """
+        """Write a queued message, and stop counting it as buffered."""
         await self._write(message)
         self._add_unsent(-len(message))
 
@@ -229,17 +224,13 @@ class HttpExchange:
         self._buffers.resize(self, held, size)
 
     def evict(self) -> None:
-        """Abort this call's HTTP connection to free its memory. This cancels the request's
-        handler.
-        """
+        """Abort the connection to free its memory, which cancels the request's handler."""
         self.close()
         if self._request.transport is not None:
             self._request.transport.abort()
 
     def close(self) -> None:
-        """Stop sending this call's HTTP response, and stop counting its buffers against the node's
-        memory limit. Idempotent.
-        """
+        """Stop sending, and stop counting the buffers against the node's limit. Idempotent."""
         self._is_closed = True
         self._unsent.clear()
         if self._writer is not None:

@@ -165,11 +165,9 @@ class Dashboard:
     # --- Data ---
 
     def _api(self, handler: ApiHandler, client_for: Client | None = None) -> Handler:
-        """Wrap `handler` as an HTTP endpoint that runs with the logged-in user's permissions and
-        responds with JSON.
+        """Wrap `handler` as a JSON endpoint that runs with the logged-in user's permissions.
 
-        `client_for` provides the kvorum client that is passed to `handler`. By default, all
-        requests of one user share one client.
+        `client_for` provides the handler's client. By default, all requests of a user share one.
         """
         client_for = client_for or self._shared_client
 
@@ -222,7 +220,8 @@ class Dashboard:
         return {**page, "editable": self._is_editable}
 
     async def _key(self, request: web.Request, client: AsyncClient) -> Json:
-        key, revision = _bytes(request, "key_base64"), _integer(request, "revision", 0, default="0")
+        key = _bytes(request, "key_base64")
+        revision = _integer(request, "revision", 0, default="0")
         return {**await key_browser.read_key(client, key, revision), "editable": self._is_editable}
 
     def _require_editing(self) -> None:
@@ -233,9 +232,11 @@ class Dashboard:
 
     async def _change(self, request: web.Request, client: AsyncClient) -> Json:
         """Describe a bulk change, or undo it for a DELETE."""
-        if is_undo := request.method == "DELETE":
+        is_undo = request.method == "DELETE"
+        if is_undo:
             self._require_editing()
-        spans, signature = (request.query.get(name, "") for name in ("spans", "signature"))
+        spans = request.query.get("spans", "")
+        signature = request.query.get("signature", "")
         change = await read_change(client, _bytes(request, "prefix_base64"), spans, signature)
         if not is_undo:
             delimiter = _bytes(request, "delimiter_base64") or b"/"
@@ -244,8 +245,7 @@ class Dashboard:
         return await undo_change(client, change)
 
     async def _write(self, request: web.Request, client: AsyncClient) -> Json:
-        """Handle a PUT or DELETE from the dashboard: write or delete a key. The change is made only
-        if the key's revision still equals the query parameter ``revision``.
+        """Write or delete a key, if its revision still equals the query parameter ``revision``.
 
         Other sites cannot send this request: a browser first asks for permission to send a
         cross-origin PUT or DELETE, which the node never grants.
@@ -269,9 +269,11 @@ class Dashboard:
 
 
 def _status_of(error: KvorumError) -> int:
-    """Return REST's status for `error`, except where the dashboard has always had another one."""
-    if isinstance(error, (Compacted, Conflict)):
-        return 400 if isinstance(error, Compacted) else 409
+    """Return REST's status for `error`, limited to those that the dashboard's API has released."""
+    if isinstance(error, Compacted):
+        return 400
+    if isinstance(error, Conflict):
+        return 409
     status = error_status(error).http_status
     return status if status in (400, 401, 403, 504) else 503
 
@@ -289,7 +291,8 @@ async def _recipes(request: web.Request, client: AsyncClient) -> Json:
     view = request.query.get("view", "locks")
     if view not in KINDS:
         raise_http_error(400, f"the parameter view is {view!r}; use one of {', '.join(KINDS)}")
-    name, after = _bytes(request, "name_base64"), _bytes(request, "after_base64")
+    name = _bytes(request, "name_base64")
+    after = _bytes(request, "after_base64")
     return await list_recipes(client, view, name, after)
 
 

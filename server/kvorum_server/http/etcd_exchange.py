@@ -44,12 +44,10 @@ def json_response(document: object, status: int = HTTPStatus.OK) -> web.Response
 
 
 def error_response(failure: Failure, request: web.Request, *, is_stream: bool) -> web.Response:
-    """Return the HTTP response that reports the error `failure` for `request`, in etcd's format.
-    `is_stream` selects the format for methods that stream their responses.
-    """
+    """Return `failure` in etcd's format, which differs for methods that stream their responses."""
     if is_stream:
-        body, status = _stream_error(failure), _http_status(failure)
-        response = web.Response(body=body, status=status, headers=HEADERS)
+        body = _stream_error(failure)
+        response = web.Response(body=body, status=_http_status(failure), headers=HEADERS)
         if request.version == HttpVersion11:  # Patroni reads a stream only if it is chunked
             response.enable_chunked_encoding()
         return response
@@ -79,9 +77,7 @@ def _compact(document: object) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Signature:
-    """The request and response types of an etcd API method, and the maximum size of one JSON
-    request.
-    """
+    """The message types of a method, and the maximum size of one JSON request."""
 
     request: type[Message]
     response: type[Message]
@@ -91,10 +87,7 @@ class Signature:
 
 
 class JsonExchange(HttpExchange):
-    """Reads the JSON requests and writes the JSON responses of one etcd API call over HTTP.
-
-    It implements ``Exchange``.
-    """
+    """The ``Exchange`` of a call whose requests and responses are JSON."""
 
     has_message = False
 
@@ -192,9 +185,7 @@ class JsonExchange(HttpExchange):
         self.post(message)
 
     async def finish(self, failure: Failure | None) -> web.StreamResponse:
-        """Complete the HTTP response: send the queued messages, followed by the error `failure` if
-        there is one. Return the response object for aiohttp.
-        """
+        """Send the queued messages and then any `failure`. Return the response for aiohttp."""
         try:
             await self._flush()
             if failure is not None and not self._response.prepared:
@@ -219,7 +210,8 @@ class JsonExchange(HttpExchange):
         """Send the protobuf response `message` as one line of JSON in one HTTP chunk, because
         clients such as etcd3gw parse each chunk separately.
         """
-        line, held_bytes = bytearray(b'{"result":'), len(message)
+        line = bytearray(b'{"result":')
+        held_bytes = len(message)
         async for part in self._encode(message):
             line += part
             held_bytes += len(part)
@@ -229,9 +221,7 @@ class JsonExchange(HttpExchange):
         self._add_unsent(-held_bytes)
 
     async def _encode(self, message: bytes) -> AsyncIterator[bytes]:
-        """Convert the serialized protobuf response `message` to JSON, and yield it in chunks. Every
-        chunk except the last has at least PART_BYTES bytes.
-        """
+        """Yield `message` as JSON. Every chunk except the last has at least PART_BYTES bytes."""
         texts = encode_response(self._signature.response.FromString(message))
         if len(message) <= QUICK_MESSAGE_BYTES:
             yield "".join(texts).encode()

@@ -88,9 +88,7 @@ PATHS: Final[Mapping[str, str]] = {
 KEEP_ALIVE: Final = PATHS["lease/keepalive"]
 
 JSON_OVERHEAD_BYTES: Final = 64 << 10
-"""The number of bytes added to the size limit of a JSON request, to allow for field names and
-whitespace.
-"""
+"""The allowance for field names and whitespace in the size limit of a request."""
 
 
 class JsonGateway:
@@ -128,7 +126,8 @@ class JsonGateway:
         return [web.get("/version", self._version), web.get("/health", self._health), *calls]
 
     def _signature(self, name: str) -> Signature:
-        method, config = descriptor_of(name), self._config
+        method = descriptor_of(name)
+        config = self._config
         has_request_stream, has_response_stream = streaming_of(name)
         # The messages of request streams hold at most two keys.
         content_bytes = 2 * config.key_bytes_max if has_request_stream else config.value_bytes_max
@@ -137,7 +136,7 @@ class JsonGateway:
             getattr(etcd, method.output_type.name),
             has_request_stream,
             has_response_stream,
-            request_bytes_max=2 * content_bytes + JSON_OVERHEAD_BYTES,
+            request_bytes_max=2 * content_bytes + JSON_OVERHEAD_BYTES,  # base64 expands the content
         )
 
     async def _version(self, _: web.Request) -> web.Response:
@@ -157,7 +156,8 @@ class JsonGateway:
     async def _call(
         self, name: str, signature: Signature, request: web.Request
     ) -> web.StreamResponse:
-        counts, status = self._api.call_counts[name], Status.CANCELLED
+        status = Status.CANCELLED  # unless the call gets a result
+        counts = self._api.call_counts[name]
         counts.started += 1
         try:
             caller = self._authorize(name, request)
@@ -179,7 +179,8 @@ class JsonGateway:
 
     def _authorize(self, name: str, request: web.Request) -> RemoteCaller:
         """Return the caller of `request`. Raise EtcdError if it may not call the method `name`."""
-        connection, headers = connection_of(request), request.headers
+        connection = connection_of(request)
+        headers = request.headers
         if connection is None or self._calls.is_stopping:
             raise EtcdError(STOPPED)
         # Browsers send Origin with every POST. Other clients may use any host name.
@@ -202,9 +203,7 @@ class JsonGateway:
     def _admit(
         self, name: str, backend: Backend, request: web.Request
     ) -> contextlib.AbstractContextManager[None]:
-        """Return a context manager that counts a call of the method `name` against the limit on
-        concurrent calls, and raises Busy if the limit is reached.
-        """
+        """Return a context manager that counts the call, and raises Busy above the limit."""
         if requirement_of(name) is NoLogin.PUBLIC:
             # Callers without credentials must not use up the limits of users.
             return contextlib.nullcontext()

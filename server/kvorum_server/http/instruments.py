@@ -66,18 +66,13 @@ class Instruments:
         """Time on the leader from creating a log entry to committing it."""
         self.syncs = Histogram()
         self.transitions: Counter[str] = Counter()
-        """Maps the name of each replica log event, such as "state lost", to how often it occurred.
-        """
+        """How often each replica event, such as "state lost", has occurred."""
         self.campaigns = 0
         self.leader_changes: Counter[GroupId] = Counter()
         self._leaders: dict[GroupId, str | int] = {}
 
     def record_turn(self, effects: Effects, started_at: float, ended_at: float) -> None:
-        """Update the metrics after the node has processed one batch of events and sent the replies.
-
-        Processing ran from `started_at` to `ended_at` (seconds). `effects` lists the requests
-        served, the requests rejected and the state changes of the batch.
-        """
+        """Record a turn that ran from `started_at` to `ended_at`, after its replies were sent."""
         self.turns.observe(ended_at - started_at)
         for served in effects.served:
             self._count(served, ended_at)
@@ -89,7 +84,8 @@ class Instruments:
                 self._count_role(transition)
 
     def _count_role(self, transition: Transition) -> None:
-        self.campaigns += transition.details["role"] == Role.CANDIDATE.value
+        if transition.details["role"] == Role.CANDIDATE.value:
+            self.campaigns += 1
         leader = transition.details["leader"]
         if leader and leader != self._leaders.get(transition.group):
             self._leaders[transition.group] = leader

@@ -60,8 +60,8 @@ class Metrics(Collector):
         self._registry.register(self)
 
     def page(self, accept: str) -> tuple[bytes, str]:
-        """Return the body and media type of the ``/metrics`` response, in the format that the
-        ``Accept`` header `accept` requests.
+        """Return the body and media type of the page, in the format that the ``Accept`` header
+        requests.
         """
         encode, media_type = choose_encoder(accept)
         return encode(self._registry), media_type
@@ -73,9 +73,7 @@ class Metrics(Collector):
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the node's Prometheus metrics for one scrape. Process metrics, such as CPU time,
-        come from other collectors.
-        """
+        """Yield the metrics of one scrape. Other collectors add those of the process."""
         status = self._status()
         yield from _request_metrics(self._instruments)
         yield from _timing_metrics(self._instruments, status)
@@ -212,8 +210,16 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
         ("log_bytes", "Size of the untruncated log in memory.", lambda group: group.log_bytes),
         ("revision", "Current revision of the group.", lambda group: group.revision),
         ("sessions", "Open client sessions.", lambda group: group.sessions),
-        ("leases", "Active leases, including those of keys with a TTL.", lambda g: g.leases),
-        ("transactions", "In-doubt transactions, which hold locks.", lambda g: g.transactions),
+        (
+            "leases",
+            "Active leases, including those of keys with a TTL.",
+            lambda group: group.leases,
+        ),
+        (
+            "transactions",
+            "In-doubt transactions, which hold locks.",
+            lambda group: group.transactions,
+        ),
         (
             "oldest_transaction_age_seconds",
             "Age of the oldest in-doubt transaction; 0 if there is none.",
@@ -239,7 +245,7 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
 def _partition_metrics(status: StatusResponse) -> Iterator[Metric]:
     partitions = GaugeMetricFamily("kvorum_partitions", "Number of partitions in the cluster.")
     if status.cluster_id:
-        partitions.add_metric((), len({one.group for one in status.table.partitions}))
+        partitions.add_metric((), len({part.group for part in status.table.partitions}))
     yield partitions
     backups = GaugeMetricFamily(
         "kvorum_group_backup_timestamp_seconds",
@@ -254,17 +260,21 @@ def _partition_metrics(status: StatusResponse) -> Iterator[Metric]:
 
 def _history_metrics(status: StatusResponse) -> Iterator[Metric]:
     gauges: tuple[tuple[str, str, Callable[[GroupStatus], float]], ...] = (
-        ("history_bytes", "Uncompressed size of the history.", lambda g: g.history_bytes),
-        ("undo_budget_bytes", "Share of the node's undo budget.", lambda g: g.undo_budget_bytes),
+        ("history_bytes", "Uncompressed size of the history.", lambda group: group.history_bytes),
+        (
+            "undo_budget_bytes",
+            "Share of the node's undo budget.",
+            lambda group: group.undo_budget_bytes,
+        ),
         (
             "undo_age_seconds",
             "Configured age of the history for undo.",
-            lambda g: g.undo_age_seconds,
+            lambda group: group.undo_age_seconds,
         ),
         (
             "undo_reach_seconds",
             "Part of that age that fits the budget.",
-            lambda g: g.undo_reach_seconds,
+            lambda group: group.undo_reach_seconds,
         ),
     )
     for name, text, value in gauges:
@@ -314,18 +324,15 @@ def _limit_metrics(status: StatusResponse) -> Iterator[Metric]:
         "Use of the limit on this node, or in the fullest partition that it leads.",
         labels=("limit",),
     )
-    for one in status.limits:
-        if one.HasField("used"):
-            capacity.add_metric((one.name,), one.limit)
-            used.add_metric((one.name,), one.used)
+    for limit in status.limits:
+        if limit.HasField("used"):
+            capacity.add_metric((limit.name,), limit.limit)
+            used.add_metric((limit.name,), limit.used)
     yield capacity
     yield used
 
 
 def _spare_voters(status: StatusResponse) -> Metric:
-    """Return a gauge with the number of further voters that can fail without losing the quorum, for
-    each Raft group that this node leads.
-    """
     spare = GaugeMetricFamily(
         "kvorum_group_spare_voters",
         "On the leader: number of further voters that can fail without losing the quorum.",
@@ -414,7 +421,9 @@ def _etcd_metrics(
         group = api.keyspace().group
     except EtcdError:
         return
-    is_leader = any(one.group == group and one.role == "leader" for one in status.groups)
+    is_leader = any(
+        replica.group == group and replica.role == "leader" for replica in status.groups
+    )
     size_bytes = status.storage_used_bytes + api.unflushed_bytes
     for name, text, value in (
         ("server_has_leader", "Whether this node is in contact with a leader.", api.has_leader),
@@ -471,8 +480,8 @@ def _gauge(name: str, text: str, value: float) -> Metric:
 def _histogram(
     name: str, text: str, histograms: Mapping[str, Histogram], label: str = ""
 ) -> Metric:
-    """Return the Prometheus histogram metric `name`, with one series per entry of `histograms`. If
-    `label` is given, each entry's key is the value of that label.
+    """Return a metric with one series per entry of `histograms`, whose keys are the values of
+    `label`.
     """
     family = HistogramMetricFamily(name, text, labels=(label,) if label else ())
     for value, histogram in histograms.items():

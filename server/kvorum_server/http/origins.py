@@ -24,7 +24,7 @@ def check_origin(host: str, origin: str, known: Iterable[str]) -> None:
     >>> check_origin("db1:7400", "http://db1:7400", ["db1"])
     """
     name = _name_in(host)
-    if not (_is_address(name) or name == "localhost" or name in {one.lower() for one in known}):
+    if not (_is_address(name) or name == "localhost" or name in map(str.lower, known)):
         raise ForbiddenOrigin(f"unknown host name {name!r}; to allow it, add it to --http-hosts")
     if origin and origin.partition("://")[2].lower() != host.lower():
         raise ForbiddenOrigin(

@@ -21,9 +21,6 @@ class Check:
 
     @property
     def fails_probe(self) -> bool:
-        """Whether this health check makes the liveness or readiness probe fail. A failed check does
-        so only if it is marked as ``required``.
-        """
         return self.required and bool(self.failure)
 
 

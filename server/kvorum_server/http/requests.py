@@ -18,14 +18,15 @@ def remember_caller(request: web.Request, caller: RemoteCaller) -> None:
 
 
 def caller_of(request: web.Request) -> RemoteCaller:
-    """Return an object that identifies the client that sent `request`. It carries the login token
-    from the ``Authorization`` header, or else from the login cookie.
+    """Return the caller, with the token from the ``Authorization`` header or else from the login
+    cookie.
     """
     if CALLER in request:
         known: RemoteCaller = request[CALLER]
         return known
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-    token = token if scheme.lower() == "bearer" else request.cookies.get(TOKEN_COOKIE, "")
+    if scheme.lower() != "bearer":
+        token = request.cookies.get(TOKEN_COOKIE, "")
     connection = connection_of(request)
     return RemoteCaller(request.remote or "") if connection is None else connection.calls(token)
 

@@ -33,21 +33,17 @@ from kvorum_server.types import OperatorLog
 CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
 """The maximum number of HTTP connections per port. Further connections get status 503.
 
-The limit leaves file descriptors for the Raft log and the storage engine. Connections with a
+The limit leaves file descriptors for the log and the storage engine. Connections with a
 running call of the REST API or etcd's JSON gateway are not counted; they have their own limits.
 """
 
 API_PREFIXES = (*ETCD_PREFIXES, *REST_PREFIXES)
-"""The URL path prefixes of etcd's JSON gateway and of the REST API.
-
-The handlers of these paths authorize requests themselves, because each API has its own format for
-error responses.
+"""The paths whose handlers authorize requests themselves, because each API has its own format for
+errors.
 """
 
 LINE_BYTES_MAX = 8190
-"""The base limit, in bytes, on the first line of an HTTP request. The server adds enough space for
-two percent-encoded kvorum keys in the URL.
-"""
+"""The limit on the first line of a request, before the allowance for keys in the URL."""
 
 NO_ADDRESS = ("0.0.0.0", 0)
 """The placeholder address of a client that has already disconnected."""
@@ -68,17 +64,14 @@ class OverLimitProtocol(asyncio.Protocol):
     """Rejects a new HTTP connection with status 503 because too many connections are open."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send a 503 response and close the connection."""
         transport = cast(asyncio.WriteTransport, transport)
         transport.write(FULL)
         transport.close()
 
 
 class ProbePortProtocol(TrackedProtocol):
-    """The asyncio protocol for a connection to the health probe port.
-
-    Every connection to this port counts as unauthenticated. The port has its own limits for such
-    connections, separate from those of the main port.
+    """A connection to the probe port. It always counts as unauthenticated, against limits that are
+    separate from those of the main port.
     """
 
     def __init__(
@@ -88,9 +81,6 @@ class ProbePortProtocol(TrackedProtocol):
         self._unauthenticated = unauthenticated
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the new connection against the limits for unauthenticated connections, and pass it
-        to the HTTP server's protocol.
-        """
         transport = cast(asyncio.Transport, transport)
         self.connection = Connection(
             transport.get_extra_info("peername") or NO_ADDRESS,
@@ -200,8 +190,6 @@ class HttpServer:
 
         def connections() -> int:
             assert runner.server is not None
-            # Connections with a running API call are not counted, because `calls` has its own
-            # limits for them.
             return len(runner.server.connections) - (0 if calls is None else calls.running)
 
         async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:
@@ -236,9 +224,8 @@ class HttpServer:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Authorize `request` and pass it to `handler`, as aiohttp middleware. API routes do their
-        own authorization. If `handler` raises an unexpected exception, log it and respond with
-        status 500.
+        """Authorize `request`, unless an API route does that, and run `handler`. Log an unexpected
+        exception, and respond with status 500.
         """
         is_routed = request.match_info.http_exception is None
         if not (is_routed and request.path.startswith(API_PREFIXES)):
@@ -286,9 +273,7 @@ class HttpServer:
         ]
 
     async def _live(self, request: web.Request) -> web.Response:
-        """Handle the liveness probe. It always reports success, because any response shows that the
-        event loop is running.
-        """
+        """Report success, because any response shows that the event loop is running."""
         return _probe_response("livez", (Check("event loop"),), request)
 
     async def _ready(self, request: web.Request) -> web.Response:

@@ -120,7 +120,8 @@ class RestApi:
 
     async def _authorize(self, path: str, request: web.Request) -> RemoteCaller:
         """Return the caller of `request`. Raise a KvorumError if it may not use `path`."""
-        connection, headers = connection_of(request), request.headers
+        connection = connection_of(request)
+        headers = request.headers
         if connection is None or self._calls.is_stopping:
             raise ClientClosed()
         # Browsers send no Origin with a same-origin GET, so only Host reveals DNS rebinding.
@@ -131,7 +132,8 @@ class RestApi:
         if reason := connection.check_tls(path):
             raise Unauthenticated(reason)
         token = token_in(headers.get("Authorization", ""))
-        # An EventSource cannot set headers. Browsers add cookies automatically, so they only read.
+        # An EventSource cannot set headers, so the login cookie is accepted too. Browsers add
+        # cookies automatically, so the cookie authorizes only reads.
         if "Authorization" not in headers and request.method in ("GET", "HEAD"):
             token = request.cookies.get(TOKEN_COOKIE, "")
         caller = connection.calls(token)
@@ -148,8 +150,8 @@ class RestApi:
 
 
 async def _serve(operation: Operation, call: RestCall) -> web.StreamResponse:
-    """Run the handler of a REST request and return its response. If the handler fails, respond with
-    an HTTP error, or send an ``error`` event if the response is already streaming.
+    """Run `operation`. Report its failure as an HTTP error, or as an ``error`` event if the
+    response is already streaming.
     """
     try:
         return await operation.serve(call)

@@ -12,8 +12,8 @@ from kvorum_server.http.rest.urls import Parameters
 
 @dataclass(frozen=True, slots=True)
 class RestCall:
-    """The context of one authorized REST request. Operations made through the ``client`` attribute
-    run with the permissions of the user who sent the request.
+    """A request and the objects that serve it. ``client`` has the permissions of the request's
+    user.
     """
 
     request: web.Request

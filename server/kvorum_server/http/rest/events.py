@@ -20,8 +20,7 @@ POSITION: Final = re.compile("([0-9]{1,9}):([1-9][0-9]{0,17}):([0-9]{1,9})")
 
 
 def parse_event_id(text: str) -> dict[int, tuple[int, int]]:
-    """Parse the ID of a server-sent event, which records how far a watch has progressed. Return a
-    mapping from each partition to (revision, number of events received at that revision).
+    """Return the (revision, count) of each partition in an event ID.
 
     >>> parse_event_id("1:7:2,2:5:0")
     {1: (7, 2), 2: (5, 0)}
@@ -45,21 +44,24 @@ def format_event(kind: str, document: object) -> bytes:
 
 def encode_events(events: list[WatchEvent]) -> bytes:
     """Encode the watch `events` as server-sent events without IDs, separated by SEPARATOR."""
-    return SEPARATOR.join(
-        format_event("put", item_document(item))
-        if item.version
-        else format_event(
-            "delete", {**bytes_field("key", item.key), "mod_revision": item.mod_revision}
-        )
-        for item in (event.item for event in events)
-    )
+    return SEPARATOR.join(map(_encode_event, events))
+
+
+def _encode_event(event: WatchEvent) -> bytes:
+    item = event.item
+    if item.version:
+        return format_event("put", item_document(item))
+    document = {**bytes_field("key", item.key), "mod_revision": item.mod_revision}
+    return format_event("delete", document)
 
 
 def encode_existing(items: Iterable[Item]) -> bytes:
-    """Encode the key-value pairs `items`, which existed before a watch started, as server-sent
-    events. Each event has the type ``put`` and no ``id`` field.
-    """
+    """Encode the `items` that existed before a watch started as ``put`` events without IDs."""
     return b"".join(format_event("put", item_document(item)) + b"\n" for item in items)
+
+
+def _id_of(positions: Sequence[Position]) -> dict[int, tuple[int, int]]:
+    return {position.group: (position.revision, position.seen) for position in positions}
 
 
 class EventOutput:
@@ -73,17 +75,12 @@ class EventOutput:
         self._exchange = exchange
         self._group_of = group_of
         self._sent: dict[int, tuple[int, int]] = {}
-        """The progress of the watch, as last sent to the client in the ``id`` field of an event.
-
-        It maps each partition to (revision, number of events of that revision already sent).
-        """
+        """The (revision, count) of each partition in the last event ID that was sent."""
 
     def can_send(self, size: int) -> bool:
-        """Return whether the client has read enough for more events to be sent."""
         return self._exchange.can_send(size)
 
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until the client has read enough for more events to be sent."""
         await self._exchange.wait_for_capacity(size)
 
     def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
@@ -91,12 +88,14 @@ class EventOutput:
         the progress of the watch in each partition after the whole batch.
         """
         if batch is None:
-            self._sent = {one.group: (one.revision, one.seen) for one in positions}
+            self._sent = _id_of(positions)
             self._exchange.post(format_event("progress", {}) + self._id_line())
             return
         group = self._group_of(batch.events[0].item.key)
+        # `positions` is valid only after the last event. Each event's own ID counts on from the
+        # previous ID of its partition.
         revision, count = self._sent[group]
-        self._sent = {one.group: (one.revision, one.seen) for one in positions}
+        self._sent = _id_of(positions)
         parts = []
         for event, encoded in zip(batch.events, batch.encoded.split(SEPARATOR), strict=True):
             count = count + 1 if event.item.mod_revision == revision else 1

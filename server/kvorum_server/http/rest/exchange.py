@@ -14,10 +14,7 @@ from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.http.rest.errors import HEADERS, RestError
 
 EVENT_HEADERS = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
-"""The HTTP headers of a response that streams server-sent events.
-
-``X-Accel-Buffering`` stops an nginx proxy from buffering the events.
-"""
+"""``X-Accel-Buffering`` stops an nginx proxy from buffering the events."""
 
 
 def item_document(item: Item | wire.Item, *, has_value: bool = True) -> dict[str, object]:
@@ -54,7 +51,8 @@ class RestExchange(HttpExchange):
         """Return the request body, whatever its content type. Raise RestError if it exceeds
         `bytes_max` or arrives too slowly, and InvalidRequest if it is malformed.
         """
-        body, reader = bytearray(), BodyReader(self._request, bytes_max)
+        body = bytearray()
+        reader = BodyReader(self._request, bytes_max)
         try:
             if (self._request.content_length or 0) > bytes_max:
                 raise BodyTooLarge

@@ -15,7 +15,8 @@ VALUE_HEADERS = {"Content-Type": "application/octet-stream", "Content-Dispositio
 
 async def get_key(call: RestCall) -> web.StreamResponse:
     """Handle GET and HEAD: respond with the key's value, and with its revision as the ETag."""
-    key, preconditions = _key_of(call), Preconditions(call.request)
+    key = _key_of(call)
+    preconditions = Preconditions(call.request)
     async with call.backend.admitted(len(key)):
         item = await call.client.get(
             key,
@@ -32,7 +33,8 @@ async def get_key(call: RestCall) -> web.StreamResponse:
 
 async def put_key(call: RestCall) -> web.StreamResponse:
     """Handle PUT: store the request body as the key's value, and respond with the new ETag."""
-    key, preconditions = _key_of(call), Preconditions(call.request)
+    key = _key_of(call)
+    preconditions = Preconditions(call.request)
     ttl = call.parameters.seconds("ttl")
     if "Content-Range" in call.request.headers:
         raise InvalidRequest("Content-Range is not supported; send the whole value")
@@ -51,14 +53,16 @@ async def put_key(call: RestCall) -> web.StreamResponse:
         else:
             revision = (await call.client.put(key, value, ttl=ttl)).revision
     assert revision is not None, "only a delete needs an existing key"
-    # Otherwise, finding out whether the key is new would require the permission to read it.
+    # Only `If-None-Match: *` proves that the key is new. Finding that out in other cases would
+    # require the permission to read the key.
     status = HTTPStatus.CREATED if preconditions.requires_absence else HTTPStatus.NO_CONTENT
     return web.Response(status=status, headers={**HEADERS, "ETag": entity_tag(revision)})
 
 
 async def delete_key(call: RestCall) -> web.StreamResponse:
     """Handle DELETE: delete the key. Raise KeyNotFound if it does not exist."""
-    key, preconditions = _key_of(call), Preconditions(call.request)
+    key = _key_of(call)
+    preconditions = Preconditions(call.request)
     async with call.backend.admitted(len(key)):
         if preconditions:
             is_deleted = await preconditions.write(call.client, Delete(key)) is not None

@@ -23,25 +23,18 @@ def entity_tag(revision: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Tags:
-    """The key revisions that an ``If-Match`` or ``If-None-Match`` header lists as entity tags.
-    ``is_any`` is true if the header is ``*``.
-    """
+    """The revisions that a header lists. ``is_any`` is true if the header is ``*``."""
 
     revisions: frozenset[int] = frozenset()
     is_any: bool = False
 
     def matches(self, revision: int) -> bool:
-        """Return whether this ``If-Match`` or ``If-None-Match`` header lists `revision` or is
-        ``*``. `revision` is the last write of an existing key.
-        """
+        """Return whether an existing key that was last written at `revision` matches."""
         return self.is_any or revision in self.revisions
 
 
 def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags | None:
-    """Parse the HTTP header named `header`, which holds ``*`` or a list of revisions as ETags.
-
-    Return None if the header is absent. Raise InvalidRequest if it is malformed.
-    """
+    """Parse `header`, or return None if it is absent. Raise InvalidRequest if it is malformed."""
     if header not in request.headers:
         return None
     text = ",".join(request.headers.getall(header)).strip()
@@ -60,9 +53,7 @@ def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags
 
 
 class Preconditions:
-    """The ``If-Match`` and ``If-None-Match`` headers of a request. An instance is falsy if the
-    request has neither header.
-    """
+    """The two headers of a request. An instance is false if the request has neither."""
 
     def __init__(self, request: web.Request) -> None:
         self._match = parse_tags(request, "If-Match", accepts_weak=False)
@@ -73,34 +64,40 @@ class Preconditions:
         return self._match is not None or self._none_match is not None
 
     def is_modified(self, revision: int) -> bool:
-        """Evaluate ``If-Match`` and ``If-None-Match`` for a read of a key that was last written at
-        `revision`.
-
-        Return False if the response is 304 Not Modified. Raise RestError if ``If-Match`` fails.
+        """Return False if a read of a key at `revision` gets 304 Not Modified. Raise RestError if
+        ``If-Match`` fails.
         """
         if self._match is not None and not self._match.matches(revision):
             raise _failed("If-Match")
         return self._none_match is None or not self._none_match.matches(revision)
 
     async def write(self, client: AsyncClient, operation: Put | Delete) -> int | None:
-        """Apply the put or delete `operation` if the ``If-Match`` and ``If-None-Match`` conditions
-        hold, and raise RestError otherwise. The check and the write are atomic.
+        """Atomically apply `operation` if the conditions hold, and raise RestError otherwise.
 
         Return the revision of the write, or None if the key to delete does not exist.
         """
         revision = client.mod_revision(operation.key)
-        # Each step is (header, compares, their result that allows the write). Compares are joined
-        # by "and", so "equals one of the tags" is expressed as "differs from all" being false.
+        # Each condition becomes a nested txn, so that the result shows which one failed. A step is
+        # (header, compares, their result that allows the write). A delete first requires that the
+        # key exists.
         steps = [("", [revision == 0], False)] if isinstance(operation, Delete) else []
         for header, tags in (("If-Match", self._match), ("If-None-Match", self._none_match)):
             if tags is not None:
-                differs = [revision != one for one in sorted(tags.revisions)]
-                no_match = [revision == 0] if tags.is_any else differs or [revision > -1]
+                # Compares are joined by "and", so they can express "matches no tag", but not
+                # "matches some tag".
+                if tags.is_any:
+                    no_match = [revision == 0]
+                elif tags.revisions:
+                    no_match = [revision != tag for tag in sorted(tags.revisions)]
+                else:
+                    no_match = [revision > -1]  # always true
                 steps.append((header, no_match, header == "If-None-Match"))
         inner: Put | Delete | Txn = operation
         for _, compares, allows in reversed(steps):
-            then, otherwise = ([inner], []) if allows else ([], [inner])
-            inner = Txn(when=compares, then=then, otherwise=otherwise)
+            if allows:
+                inner = Txn(when=compares, then=[inner], otherwise=[])
+            else:
+                inner = Txn(when=compares, then=[], otherwise=[inner])
         outcome = await client.txn(then=[inner])
         result = outcome.results[0]
         for header, _, allows in steps:

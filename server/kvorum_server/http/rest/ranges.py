@@ -44,8 +44,10 @@ class Ranges:
 
     async def list_keys(self, call: RestCall) -> web.StreamResponse:
         """Respond with one page of the keys that have a prefix, and the URL of the next page."""
-        parameters, backend = call.parameters, call.backend
-        prefix, after = parameters.key("prefix") or b"", parameters.key("after")
+        parameters = call.parameters
+        backend = call.backend
+        prefix = parameters.key("prefix") or b""
+        after = parameters.key("after")
         limit = parameters.integer("limit", LIMIT_DEFAULT, LIMIT_MAX)
         keys_only = parameters.flag("keys_only")
         max_staleness = parameters.seconds("max_staleness")
@@ -60,7 +62,8 @@ class Ranges:
             source = (groups, max_staleness is not None)
             own_slots, node_slots = backend.limits.page_slots(backend.connection, source)
             async with own_slots, node_slots:
-                start = after + b"\0" if after else start
+                if after:
+                    start = after + b"\0"
                 scan = call.client.scan(
                     start,
                     None if end == TO_THE_END else end,
@@ -96,7 +99,8 @@ class Ranges:
 
     async def _watch(self, call: RestCall) -> None:
         parameters = call.parameters
-        key, prefix = parameters.key("key"), parameters.key("prefix")
+        key = parameters.key("key")
+        prefix = parameters.key("prefix")
         if (key is None) == (prefix is None) or key == b"":
             raise InvalidRequest("a watch needs either ?key=KEY or ?prefix=PREFIX, but not both")
         # A reconnecting EventSource repeats its first URL, so the header takes precedence.
@@ -144,10 +148,9 @@ async def _first_page(scan: AsyncIterator[Item], limit: int) -> tuple[list[Item]
 
 
 async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[int, int]) -> None:
-    """Check that the watch request `wanted` can start at the revisions in `starts`, one per
-    partition.
+    """Raise Compacted if a revision in `starts` is too old, or PermissionDenied if the user may not
+    read the range of `wanted`.
 
-    Raise Compacted if a revision is too old, or PermissionDenied if the user may not read the keys.
     These errors must be found before the response starts, so that the HTTP status reports them.
     Otherwise a browser's EventSource would reconnect forever.
     """
@@ -156,7 +159,8 @@ async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[in
         query.range.key, query.range.range_end = wanted.key, wanted.range_end
         # The changes of a revision are available only while the revision before it is readable.
         query.range.revision = max(revision - 1, 1)
-        query.range.limit, query.range.keys_only = 1, True
+        query.range.limit = 1
+        query.range.keys_only = True
         try:
             await call.backend.query(group, query, DEFAULT_SECONDS)
         except FutureRevision:

@@ -51,7 +51,7 @@ class Parameters:
             self._values[name] = percent_decode(value)
 
     def key(self, name: str) -> bytes | None:
-        """Return the value of the URL query parameter `name` as bytes, or None if it is absent."""
+        """Return the parameter `name` as bytes, or None if it is absent."""
         return self._values.get(name)
 
     def flag(self, name: str) -> bool:
