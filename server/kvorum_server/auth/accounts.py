@@ -1,7 +1,7 @@
 """The tables of users and roles, and the commands that change them.
 
-The tables are part of the cluster's replicated metadata, which ``placement/catalog.py`` stores.
-``permissions.py`` computes what a set of roles permits.
+The tables are part of the catalog (``placement/catalog.py``). ``permissions.py`` computes what a
+set of roles permits.
 """
 
 from collections.abc import Iterable
@@ -74,13 +74,11 @@ class AccountTable:
             AuthState(
                 enabled=saved.enabled, last_number=saved.last_number, kept_owners=saved.kept_owners
             ),
-            {one.serial: one for one in saved.revoked_certificates},
+            {revoked.serial: revoked for revoked in saved.revoked_certificates},
         )
 
     def to_backup(self) -> BackupUsers | None:
-        """Return the users, roles and revoked certificates in backup format, or None if there are
-        none.
-        """
+        """Return the users, roles and revoked certificates, or None if there are none."""
         if not (self.users or self.roles or self.revoked_certificates):
             return None
         return BackupUsers(
@@ -103,7 +101,7 @@ class AccountTable:
 
     @property
     def version(self) -> int:
-        """The index of the Raft log entry that last changed the users, roles or auth state."""
+        """The index of the log entry that last changed the users, roles or auth state."""
         return self.state.version
 
     @property
@@ -127,9 +125,7 @@ class AccountTable:
     # --- Commands ---
 
     def change(self, submission: Submission, index: int, *, level: int = USERS_LEVEL) -> None:
-        """Apply a command that changes users, roles or auth settings. `index` is the index of the
-        Raft log entry that contains the command.
-        """
+        """Apply an account command from the log entry at `index`."""
         match submission.WhichOneof("command"):
             case "add_user":
                 self._add_user(submission.add_user, index)
@@ -198,7 +194,8 @@ class AccountTable:
         if command.HasField("password"):
             check_password(command.password)
             user.password.CopyFrom(command.password)
-        # A restored cluster keeps the versions, but its log indexes start again.
+        # The version must change, so that old tokens become invalid. The index alone does not
+        # guarantee that: a restored cluster keeps the versions, but its log indexes start again.
         lowest = user.password_version + 1 if level >= MONOTONIC_VERSIONS_LEVEL else 0
         user.password_version = max(index, lowest)
         self.users = {**self.users, user.name: user}
@@ -213,7 +210,8 @@ class AccountTable:
 
     def _remove_role(self, name: str) -> None:
         roles = {other: role for other, role in self.roles.items() if other != name}
-        self._replace({user: _without(one, name) for user, one in self.users.items()}, roles)
+        users = {user_name: _without(user, name) for user_name, user in self.users.items()}
+        self._replace(users, roles)
 
     def _change_role(self, command: ChangeRole) -> None:
         role = _copy(self._role(command.name))
@@ -272,9 +270,8 @@ class AccountTable:
         self.revoked_certificates = revoked
 
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
-        """Replace all stored users and roles.
-
-        Raises CatalogRejection if auth is enabled and no administrator would remain.
+        """Replace all users and roles. Raise CatalogRejection if auth is enabled and no
+        administrator would remain.
         """
         if self.enabled and not _administrators(users.values(), roles):
             raise CatalogRejection(
@@ -323,7 +320,8 @@ def check_password(password: PasswordHash) -> None:
     """Raise CatalogRejection if the scrypt parameters of a password hash are too weak or too
     expensive.
     """
-    cost, memory = password.cost, 128 * password.cost * password.block_size
+    cost = password.cost
+    memory = 128 * cost * password.block_size  # RFC 7914
     is_power = cost & (cost - 1) == 0
     if not is_power or not COST_MIN <= cost <= COST_MAX or not 0 < memory <= MEMORY_MAX:
         raise CatalogRejection(
@@ -340,22 +338,20 @@ def check_password(password: PasswordHash) -> None:
 def _merge_grants(
     present: Iterable[Grant], granted: Iterable[Grant], revoked: Iterable[Grant]
 ) -> list[Grant]:
-    """Return a role's permissions after adding some and revoking others. The result has one entry
-    per key range, sorted by key.
-    """
-    found = {(one.key, one.range_end): (one.read, one.write) for one in present}
-    for one in granted:
-        if not one.read and not one.write:
+    """Return the `present` grants after the changes, with one per key range, sorted by key."""
+    found = {(grant.key, grant.range_end): (grant.read, grant.write) for grant in present}
+    for grant in granted:
+        if not grant.read and not grant.write:
             raise CatalogRejection("a grant must allow read, write or both")
-        if not one.key and not one.range_end:
+        if not grant.key and not grant.range_end:
             raise CatalogRejection("a grant must specify a key or a range")
-        if one.range_end not in (b"", TO_THE_END) and one.range_end <= one.key:
+        if grant.range_end not in (b"", TO_THE_END) and grant.range_end <= grant.key:
             raise CatalogRejection("the range_end of a grant must be greater than its key")
-        read, write = found.get((one.key, one.range_end), (False, False))
-        found[one.key, one.range_end] = read or one.read, write or one.write
-    for one in revoked:
-        read, write = found.get((one.key, one.range_end), (False, False))
-        found[one.key, one.range_end] = read and not one.read, write and not one.write
+        read, write = found.get((grant.key, grant.range_end), (False, False))
+        found[grant.key, grant.range_end] = read or grant.read, write or grant.write
+    for grant in revoked:
+        read, write = found.get((grant.key, grant.range_end), (False, False))
+        found[grant.key, grant.range_end] = read and not grant.read, write and not grant.write
     return [
         Grant(key=key, range_end=range_end, read=read, write=write)
         for (key, range_end), (read, write) in sorted(found.items())

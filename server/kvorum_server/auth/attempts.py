@@ -29,22 +29,21 @@ class Attempts:
 
     def __init__(self) -> None:
         self._expires_at: dict[str, float] = {}
-        """Maps each client address to the time at which its count of failed logins is back at zero.
-
-        Each failed login postpones that time by SECONDS_PER_FAILURE seconds.
+        """The time at which each address's count of failures is back at zero. Each failure
+        postpones it by SECONDS_PER_FAILURE.
         """
 
     def wait_seconds(self, address: str, now: float) -> float:
-        """Return the seconds that the client at `address` must wait before it can try to log in
-        again.
-        """
+        """Return how long `address` must wait before its next login attempt."""
         remaining = self._expires_at.get(source_of(address), now) - now
         return max(0.0, remaining - (FAILURES_MAX - 1) * SECONDS_PER_FAILURE)
 
     def failed(self, address: str, now: float) -> None:
         """Record a wrong password from `address`."""
         if len(self._expires_at) >= ADDRESSES_MAX:
-            self._expires_at = {one: at for one, at in self._expires_at.items() if at > now}
+            self._expires_at = {
+                source: expiry for source, expiry in self._expires_at.items() if expiry > now
+            }
             if len(self._expires_at) >= ADDRESSES_MAX:  # still full: reset to bound memory
                 self._expires_at.clear()
         source = source_of(address)

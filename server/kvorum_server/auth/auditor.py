@@ -51,9 +51,7 @@ class AuditRecord:
     what: str
     about: dict[str, object] = field(default_factory=dict)
     outcome: str = "done"
-    """The outcome of the request: "done", "refused" or "unknown". The value "unknown" means that
-    the command may still be applied.
-    """
+    """Either "done", "refused", or "unknown" if the command may still be applied."""
     reason: str = ""
     origin: str = ""
     """The address of the original client, if a node forwarded the request; otherwise empty.
@@ -108,8 +106,8 @@ class Auditor:
         submissions: Iterable[Submission],
         results: Iterable[bytes],
     ) -> None:
-        """Create an audit record for each completed client command that must be audited.
-        `submissions` has the commands, and `results` has the encoded Result of each.
+        """Record the completed commands that must be audited. `results` has the encoded Result of
+        each of the `submissions`.
         """
         if not self.is_on:
             return
@@ -124,9 +122,12 @@ class Auditor:
             error = result.error
             if error.code in (LOCKED, WINDOW_EXCEEDED) and not submission.HasField("decide"):
                 continue  # the command did not run, and the client retries it
-            outcome = "refused" if error.code else "done"
             if error.code == UNCERTAIN:
                 outcome = "unknown"
+            elif error.code:
+                outcome = "refused"
+            else:
+                outcome = "done"
             what, about = described(submission, result, self._prefixes)
             if what == "compact":
                 about["group"] = group
@@ -143,8 +144,8 @@ class Auditor:
             )
 
     def _is_audited(self, submission: Submission, result: Result | None = None) -> bool:
-        """Return whether a client command must be recorded in the audit log. If `result` is None,
-        the outcome is not known yet; return True if any outcome would have to be recorded.
+        """Return whether `submission` must be recorded. Without a `result`, return whether any
+        outcome would have to be.
         """
         if submission.HasField("compact"):
             return True
@@ -160,8 +161,8 @@ class Auditor:
 
     def _is_replay(self, group: GroupId, submission: Submission, outcome: object) -> bool:
         """Return whether this node has recorded `submission` with the same `outcome`."""
-        # The state machine also detects retries, but the leader of the first attempt may have
-        # failed before it recorded that attempt.
+        # The state machine also detects retries, but that is not enough here: the leader of the
+        # first attempt may have failed before it recorded that attempt.
         is_step = submission.HasField("prepare") or submission.HasField("decide")
         if not (submission.session or submission.request.id or is_step):
             return False
@@ -186,8 +187,7 @@ def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
 
 
 def _recipe_of(key: bytes, end: bytes) -> str:
-    """Return the kind and name of the coordination recipe (a lock, a queue and so on) that owns the
-    key range from `key` to `end`. Return ``""`` if no single recipe owns it.
+    """Return the kind and name of the recipe that owns a range, or "" if no single one does.
 
     >>> _recipe_of(b"\\x00lock\\x00{nightly}\\x001", b""), _recipe_of(b"nightly", b"")
     ('lock nightly', '')
@@ -266,10 +266,7 @@ def described(
 
 
 def _transaction_details(step: Submission, result: Result | None) -> dict[str, object]:
-    """Return the audit log fields for a transaction's prepare, commit or abort command. The fields
-    are the transaction id, as clients print it, and the decision (commit or abort) if `result`
-    contains one.
-    """
+    """Return the id of the transaction of a prepare or decide, and any decision in `result`."""
     identity = step.prepare.transaction if step.HasField("prepare") else step.decide.transaction
     about: dict[str, object] = {"transaction": shorten(text_of(identity))}
     if result is not None and result.decide.outcome in (COMMITTED, ABORTED):
@@ -285,6 +282,7 @@ def _key_details(
     audited = {write for write in writes if _overlaps(write[0], write[1], prefixes)}
     ordered = sorted(audited) + sorted(writes - audited)
     is_rejected = result is None or result.error.code not in (0, UNCERTAIN)
+    # Every audited key that may have been written is listed, even above KEYS_MAX.
     listed = ordered[: KEYS_MAX if is_rejected else max(KEYS_MAX, len(audited))]
     keys = dict.fromkeys(key for key, _ in listed)
     about: dict[str, object] = {"keys": [_text(key) for key in keys]}
@@ -299,9 +297,7 @@ def _key_details(
 
 
 def _fields(message: Message, names: Sequence[str] = ()) -> dict[str, object]:
-    """Return the fields of a protobuf `message` in readable form, without stored values and
-    passwords.
-    """
+    """Return the fields of `message`, or only `names`, without stored values and passwords."""
     found: dict[str, object] = {}
     for description, value in message.ListFields():
         name = description.name
@@ -322,9 +318,9 @@ def _readable(value: object) -> object:
         case Message():
             return _fields(value)
         case Mapping():
-            return {shorten(name): _readable(one) for name, one in sorted(value.items())}
+            return {shorten(name): _readable(entry) for name, entry in sorted(value.items())}
         case Iterable():
-            return [_readable(one) for one in value]
+            return [_readable(element) for element in value]
     return str(value)
 
 

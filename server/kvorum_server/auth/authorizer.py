@@ -17,14 +17,14 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 
 class Authorizer:
-    """Checks one user's requests to the Raft group `group` against the user's permissions.
+    """Checks one user's requests to `group` against the user's permissions.
 
     `number` is the user's numeric id. `keys_of_lease` returns the keys attached to a lease.
-    `denied` is called for each denied request.
+    `denied` is called for each denied request. `password_owner` is the user's own name if the user
+    has a password, and so may change it without further permissions.
 
-    `password_owner` is the name of the account whose password the user may change without further
-    permissions. Pass the user's own name, or "" if the user has no password. Unless
-    `is_current`, a denial is retryable, except that of a stale read.
+    Unless `is_current`, this node's accounts may be stale. A denial is then returned as a retryable
+    error, except for a stale read.
     """
 
     __slots__ = (
@@ -59,10 +59,8 @@ class Authorizer:
         self._keys_of_lease = keys_of_lease
 
     def mask_forbidden_leases(self, submission: Submission) -> bool:
-        """In a client's lease keep-alive command, replace each lease id that the user may not renew
-        with 0, so that only the other leases are renewed.
-
-        Return whether any id was changed.
+        """In a keep-alive command, replace each lease that the user may not renew with 0, so that
+        the others are still renewed. Return whether any was replaced.
         """
         leases = submission.lease_keep_alive.leases
         kept = [
@@ -85,14 +83,15 @@ class Authorizer:
         return self._number
 
     def set_author(self, submission: Submission) -> None:
-        """Record the user in a lease revocation, whose principal may be 0."""
+        """Record the user in a lease revocation, for which :meth:`user_to_log` may return 0."""
         submission.author = self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Replace any quota in `submission` with the user's limit on sessions or leases, which
-        apply enforces. Return whether the command was changed.
+        """Replace any limits in `submission` with the user's limit on sessions or leases, which the
+        state machine enforces. Return whether the command was changed.
         """
-        config, is_administrator = self._config, self._permissions.is_administrator
+        config = self._config
+        is_administrator = self._permissions.is_administrator
         had_limits = submission.HasField("limits")
         if had_limits:
             submission.ClearField("limits")

@@ -35,9 +35,7 @@ _NODES_ONLY = "only cluster nodes may send this command"
 def authorize_command(
     permissions: Permissions, submission: Submission, lease_keys: LeaseKeys
 ) -> Error | None:
-    """Check a client's command to a partition against `permissions`. Return the error if it is
-    denied, or None.
-    """
+    """Check a client's command to a partition."""
     match submission.WhichOneof("command"):
         case "put":
             put = submission.put  # fast path for the most common command
@@ -76,9 +74,7 @@ def authorize_command(
 
 
 def authorize_catalog_command(permissions: Permissions, submission: Submission) -> Error | None:
-    """Check a command to the cluster's metadata group (Raft group 0) against `permissions`. Return
-    the error if it is denied, or None.
-    """
+    """Check a client's command to the catalog."""
     match submission.WhichOneof("command"):
         case (
             "add_member"
@@ -122,9 +118,7 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
 
 
 def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKeys) -> Error | None:
-    """Check a query for keys or cluster metadata against `permissions`. Return the error if it is
-    denied, or None.
-    """
+    """Check a query to any group."""
     match query.WhichOneof("query"):
         case "get":
             return _read(permissions, query.get.key)
@@ -162,7 +156,7 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
 
 
 def authorize_watch(permissions: Permissions, created: WatchCreate) -> Error | None:
-    """Return the error if a watch is denied, or None."""
+    """Check a watch, which requires read permission on its range."""
     return _read(permissions, created.key, created.range_end)
 
 
@@ -171,11 +165,12 @@ def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bo
 
     Renewals are frequent, so only the first RENEWAL_KEYS_CHECKED keys are checked.
     """
-    # A lease has no keys in some partitions, but its holder loses it if any part ends.
+    # A lease without keys in this partition must still be renewable here, because its holder loses
+    # it when it expires in any partition. That needs only some write permission.
     if not permissions.writes:
         return False
     return _has_all(
-        permissions.may_write, lease, lambda one: islice(lease_keys(one), RENEWAL_KEYS_CHECKED)
+        permissions.may_write, lease, lambda _: islice(lease_keys(lease), RENEWAL_KEYS_CHECKED)
     )
 
 
@@ -185,23 +180,17 @@ def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bo
 def _check_operation(
     permissions: Permissions, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
 ) -> Error | None:
-    """Return an error if `permissions` do not allow one operation, such as a put or delete.
-    Otherwise return None. The operation may be a command of its own or part of a Txn request.
-    """
+    """Check one operation, which is a command of its own or part of a txn."""
     match arm:
         case "put":
             return _check_put(permissions, step.put)
         case "delete":
-            key = step.delete.key
-            return _write(permissions, key) or (
-                _read(permissions, key) if step.delete.previous else None
-            )
+            return _check_write(permissions, step.delete.key, b"", step.delete.previous)
         case "delete_range":
             key, end = step.delete_range.key, step.delete_range.range_end
-            denial = _write(permissions, key, end)
-            return denial or (_read(permissions, key, end) if step.delete_range.previous else None)
+            return _check_write(permissions, key, end, step.delete_range.previous)
         case "increment":  # returns the sum, and its bounds would reveal the value anyway
-            return _write(permissions, step.increment.key) or _read(permissions, step.increment.key)
+            return _check_write(permissions, step.increment.key, b"", also_reads=True)
         case "txn":
             return _check_txn(permissions, step.txn, lease_keys)
         case "lease_grant":
@@ -226,16 +215,22 @@ def _check_put(permissions: Permissions, put: Put) -> Error | None:
     key = put.key
     if put.sequential:  # the suffix is not known until the put is applied
         first, end = key + b"0" * SEQUENTIAL_DIGITS, key + b"f" * SEQUENTIAL_DIGITS + b"\x00"
-        return _write(permissions, first, end) or (
-            _read(permissions, first, end) if put.previous else None
-        )
-    return _write(permissions, key) or (_read(permissions, key) if put.previous else None)
+        return _check_write(permissions, first, end, put.previous)
+    return _check_write(permissions, key, b"", put.previous)
+
+
+def _check_write(
+    permissions: Permissions, key: bytes, end: bytes, also_reads: bool
+) -> Error | None:
+    """Check a write. It `also_reads` if its result reveals stored data."""
+    denial = _write(permissions, key, end)
+    if denial is None and also_reads:
+        return _read(permissions, key, end)
+    return denial
 
 
 def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Error | None:
-    """Return an error if `permissions` do not allow a Txn (if/then/else) request, and None
-    otherwise. The comparisons and both branches are checked, because either branch may run.
-    """
+    """Check the compares and both branches, because either branch may run."""
     for compare in txn.compares:
         if denial := _read(permissions, compare.key, compare.range_end):
             return denial
@@ -248,7 +243,7 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
                 # If earlier operations have used up the txn's key budget, this one deletes nothing
                 # and returns the first key in the range, which is a read.
                 key, end = operation.delete_range.key, operation.delete_range.range_end
-                denial = _write(permissions, key, end) or _read(permissions, key, end)
+                denial = _check_write(permissions, key, end, also_reads=True)
             else:
                 denial = _check_operation(permissions, operation, arm, lease_keys)
             if denial:
@@ -257,9 +252,7 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
 
 
 def _check_part(permissions: Permissions, part: TransactionPart) -> Error | None:
-    """Return an error if `permissions` do not allow all of a transaction's reads and writes in one
-    partition. Otherwise return None.
-    """
+    """Check a transaction's reads and writes in one partition."""
     if part.everything and (denial := authorize_capability(permissions, "backup")):
         return denial
     for read in part.reads:
@@ -282,11 +275,7 @@ def _no_lease_keys(_: int) -> Iterable[bytes]:
 
 
 def _has_all(may: Callable[[bytes, bytes], bool], lease: int, lease_keys: LeaseKeys) -> bool:
-    """Return whether the user has a permission on every key attached to `lease`. `may` is the
-    function that checks that permission for one key or range.
-
-    The result does not reveal which key fails.
-    """
+    """Return whether `may` allows every key of `lease`, without revealing which key fails."""
     return may(*EVERYTHING) or all(may(key, b"") for key in lease_keys(lease))
 
 
@@ -302,9 +291,7 @@ def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> Erro
 
 
 def authorize_capability(permissions: Permissions, capability: Capability) -> Error | None:
-    """Return an error if the user lacks `capability`, a cluster-wide permission such as ``backup``.
-    Otherwise return None.
-    """
+    """Check that the user has `capability`."""
     if permissions.may(capability):
         return None
     # Membership changes and backups request the status first, so they fail on this capability.

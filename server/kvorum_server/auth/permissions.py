@@ -12,9 +12,7 @@ from kvorum_server.types import TO_THE_END
 Capability = Literal["members", "backup", "users", "status"]
 
 IMPLY_STATUS = frozenset({"members", "backup"})
-"""The capabilities that automatically include the capability ``status``. Changing members and
-taking a backup both require reading the cluster's status.
-"""
+"""The capabilities that include ``status``, because using them requires reading the status."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,15 +73,14 @@ class Permissions:
 
     @property
     def needs_session(self) -> bool:
-        """Whether a client with these permissions needs a session, which deduplicates retried
-        commands.
-
-        This is true if the permissions allow a command that is not idempotent, such as a write.
+        """Whether the user may send a command that is not idempotent, whose retries only a session
+        can deduplicate.
         """
         return bool(self.writes) or self.may("members") or self.may("backup")
 
 
 def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
+    """Merge the ranges of `grants` into sorted bounds, as ``Permissions`` stores them."""
     bounds: list[bytes] = []
     for start, end in sorted((grant.key, _end_of(grant)) for grant in grants):
         if len(bounds) % 2:  # the last range is unbounded
@@ -92,17 +89,15 @@ def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
             continue
         if not bounds or start > bounds[-1]:
             bounds += (start, end)
-        elif not end or end > bounds[-1]:
+        elif not end or end > bounds[-1]:  # the range extends the previous one
             bounds[-1] = end
-        if not end:
+        if not end:  # an unbounded range has no upper bound
             bounds.pop()
     return tuple(bounds)
 
 
 def _end_of(grant: Grant) -> bytes:
-    """Return the exclusive end of the key range that the permission `grant` covers, or empty bytes
-    if the range has no end.
-    """
+    """Return the exclusive end of the range of `grant`, or empty bytes if it has none."""
     if not grant.range_end:
         return grant.key + b"\x00"
     return b"" if grant.range_end == TO_THE_END else grant.range_end

@@ -21,12 +21,7 @@ LOCK_KINDS: Final = (b"election", b"lock", b"read_write_lock", b"semaphore")
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the (key, range_end) pair to check permissions on when a request accesses the range
-    from `key` to `range_end`.
-
-    Ordinary keys are returned unchanged. The internal keys of one lock, queue or similar object are
-    checked as a single key: the object's name. Any other internal keys require permission on all
-    keys.
+    """Return the (key, range_end) on which a request for the given range needs permission.
 
     >>> subject_of(b"a", b"c"), subject_of(b"\\x00lock\\x00{nightly}\\x001", b"")
     ((b'a', b'c'), (b'nightly', b''))
@@ -55,11 +50,7 @@ def spans_locks(key: bytes, range_end: bytes) -> bool:
 
 
 def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
-    """Split the internal key of a lock, queue or similar object into the object's type, the
-    object's name and the rest of the key.
-
-    For any other key, all three are empty.
-    """
+    """Split a recipe's key into kind, name and the rest. For any other key, all three are empty."""
     parts = key.split(b"\x00", 3)
     if len(parts) < 4 or parts[0]:
         return b"", b"", b""
@@ -67,15 +58,13 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Return the name of a lock, queue or similar object without the braces that the client library
-    has put around it. Return a name that contains further closing braces, or is not enclosed in
-    braces, unchanged.
+    """Return a recipe's name without the braces that the client library has put around it.
 
     >>> _strip_braces(b"{nightly}"), _strip_braces(b"{user/7}/edit"), _strip_braces(b"{a}x}")
     (b'nightly', b'{user/7}/edit', b'{a}x}')
     """
     # The text in braces selects a key's partition. Clients therefore put braces around a name that
-    # has no such text, which keeps all keys of the object in one partition.
+    # has no such text, which keeps all keys of the recipe in one partition.
     #
     # `{a}x}` is left unchanged because it is ambiguous: a client produces it from the name `a}x`,
     # and also from the name `{a}x}`.

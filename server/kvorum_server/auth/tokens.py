@@ -7,8 +7,7 @@ Many of etcd's clients log in only once, so their tokens are *renewable*: while 
 use, nodes store a later expiry time for it in the catalog.
 
 A token becomes invalid when the password changes, the user is removed or auth is disabled. Expiry
-is checked against the timestamps in the Raft log of the cluster's metadata, so it does not depend
-on the local clock of a node.
+is checked against the catalog's log time, so it does not depend on the local clock of a node.
 """
 
 import hmac
@@ -60,11 +59,7 @@ RESCUE = Identity(RESCUE_NUMBER, "(rescue)")
 def make_token(
     accounts: AccountTable, identity: Identity, end: int, *, is_renewable: bool = False
 ) -> str:
-    """Return a signed login token for a user.
-
-    `end` is the expiry time, in milliseconds on the cluster's clock (the timestamps in the log
-    entries of Raft group 0).
-    """
+    """Return a signed token that expires at the log time `end`."""
     assert accounts.state.token_key, "the token signing key is missing"
     kind = _RENEWABLE if is_renewable else _FIXED
     claims = _CLAIMS.pack(kind, identity.number, identity.password_version, end)
@@ -85,9 +80,7 @@ def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
 
 
 def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
-    """Return when the login token `token` expires, in milliseconds on the cluster's clock. Raise
-    InvalidToken if the token is invalid.
-    """
+    """Return the log time at which `token` expires. Raise InvalidToken if it is invalid."""
     return _verify(accounts, token, log_time)[2]
 
 
@@ -128,6 +121,7 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
     kind, number, password_version, end = _CLAIMS.unpack(claims)
     end = max(end, accounts.token_ends.get(claims, 0))
     if log_time >= end:
+        # This node may have missed the renewal of a renewable token.
         error = UnknownToken if kind == _RENEWABLE else InvalidToken
         raise error(TOKEN_EXPIRED)
     return number, password_version, end
