@@ -40,8 +40,14 @@ ANY_QUERY_RECORD = encode_record(RdataType.HINFO, '"RFC8482" ""')
 """The minimal response to an ANY query, as allowed by RFC 8482."""
 
 _HEADER = struct.Struct("!HHHHHH")
+"""The id, the flags, and the number of entries in each of the four sections (RFC 1035, 4.1.1)."""
+_OPCODE_BITS = 0x7800
 _KINDS = struct.Struct("!HH")
+"""The type and class of the question."""
 _OPTIONS = struct.Struct("!BHHBBHH")
+"""The OPT record of EDNS: root name, type, UDP size, upper bits of the response code, version,
+flags and data length (RFC 6891, 6.1).
+"""
 _QUESTION_NAME_POINTER = b"\xc0\x0c"
 """A compression pointer to the name in the question, which follows the header."""
 
@@ -109,7 +115,8 @@ class DnsResponder:
         if view is None:
             return DnsReply(Rcode.SERVFAIL)
         if view != self._seen:
-            self._seen, self._zones = view, {zone: Records(zone, view) for zone in self._zones}
+            self._zones = {zone: Records(zone, view) for zone in self._zones}
+            self._seen = view
         records = self._zones[zone]
         if name == records.leader and not view.knows_leader:
             return DnsReply(Rcode.SERVFAIL)
@@ -168,7 +175,9 @@ def _encode(question: Message, reply: DnsReply, size_max: int) -> bytes:
     if question.edns >= 0:
         options = _OPTIONS.pack(0, RdataType.OPT, UDP_BYTES_MAX, reply.rcode >> 4, 0, 0, 0)
     available = size_max - _HEADER.size - len(parts[0]) - len(options)
-    flags = Flag.QR | reply.flags | (question.flags & (Flag.RD | 0x7800)) | (reply.rcode & 0xF)
+    flags = (
+        Flag.QR | reply.flags | (question.flags & (Flag.RD | _OPCODE_BITS)) | (reply.rcode & 0xF)
+    )
     counts = []
     answers = [_QUESTION_NAME_POINTER + record for record in reply.answers]
     for records in (answers, reply.authority, reply.additional):
@@ -182,5 +191,6 @@ def _encode(question: Message, reply: DnsReply, size_max: int) -> bytes:
         if count < len(records) and records is not reply.additional:
             flags |= Flag.TC
         counts.append(count)
-    counts[2] += bool(options)
+    if options:
+        counts[2] += 1  # the OPT record belongs to the additional section
     return _HEADER.pack(question.id, flags, 1, *counts) + b"".join(parts) + options

@@ -4,9 +4,9 @@ A member is healthy if this node is connected to it and it is not leaving, drain
 connection breaks as soon as the peer process dies, regardless of leadership. A dead node therefore
 disappears from all DNS responses after one failed reconnect.
 
-A node publishes the list only if it can reach a majority of the voters in the Raft group that
-stores the cluster's metadata. Otherwise an isolated node would report all other nodes as dead and
-direct clients to itself, although it cannot serve them.
+A node publishes the list only if it can reach a majority of the catalog's voters. Otherwise an
+isolated node would report all other nodes as dead and direct clients to itself, although it cannot
+serve them.
 """
 
 from kvorum_server.discovery.records import KnownNode, ZoneView
@@ -18,12 +18,7 @@ FIRST_PARTITION = 1
 
 
 def view_of(manager: ReplicaManager) -> ZoneView | None:
-    """Return the members and the leader to publish in DNS, or None if they may be outdated.
-
-    The member list comes from the catalog, the Raft group that stores the cluster's metadata. The
-    result is None if this node has no copy of that metadata, or is not connected to a majority of
-    that group's voters.
-    """
+    """Return the members and the leader to publish, or None if they are unknown or may be stale."""
     catalog = manager.directory.catalog
     if catalog is None:
         return None

@@ -30,10 +30,7 @@ LENGTH_BYTES = 2
 
 
 class NameServer:
-    """A DNS server that publishes the addresses of the cluster's members.
-
-    It listens on the address in the option ``dns_listen``. The callback `view` returns the members.
-    """
+    """Publishes the members that `view` returns, on the address in ``dns_listen``."""
 
     def __init__(
         self,
@@ -48,10 +45,9 @@ class NameServer:
         self._view = view
         zones = (config.dns_zone, FORMER_ZONE) if config.dns_zone == ZONE else (config.dns_zone,)
         self._answers = DnsResponder(*zones)
-        self._over_udp, self._over_tcp = (
-            RateLimit(total_max=config.dns_answers_max, network_max=config.dns_network_answers_max)
-            for _ in range(2)
-        )
+        total_max, network_max = config.dns_answers_max, config.dns_network_answers_max
+        self._over_udp = RateLimit(total_max=total_max, network_max=network_max)
+        self._over_tcp = RateLimit(total_max=total_max, network_max=network_max)
         self._clock = asyncio.get_running_loop().time
         self._datagrams: asyncio.DatagramTransport | None = None
         self._server: asyncio.Server | None = None
@@ -59,9 +55,7 @@ class NameServer:
         self.counts = counts or Counts()
 
     async def start(self) -> None:
-        """Start serving DNS on the address in the option ``dns_listen``, if that option is set.
-        Raise PortInUse if the address cannot be bound.
-        """
+        """Start serving if ``dns_listen`` is set. Raise PortInUse if it cannot be bound."""
         if not self._config.dns_listen:
             return
         host, port = split_address(self._config.dns_listen)
@@ -112,8 +106,7 @@ class NameServer:
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))
 
     def _or_none(self, answer: Callable[[], bytes]) -> bytes | None:
-        """Return the DNS response that the function `answer` builds. If `answer` raises an
-        exception, count the query as malformed and return None.
+        """Return ``answer()``. If it raises, count the query as malformed and return None.
 
         Every exception is caught, so that no datagram can stop the node. Tests check that only
         MalformedQuery occurs.
@@ -135,7 +128,6 @@ class Datagrams(asyncio.DatagramProtocol):
         self._transport: asyncio.DatagramTransport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the UDP transport through which DNS responses are sent."""
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
@@ -158,9 +150,7 @@ class TcpConnection(asyncio.Protocol):
         self._idle_timer: asyncio.TimerHandle
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start the idle timer of a new TCP connection. Close the connection if the DNS server
-        already has the maximum number of connections.
-        """
+        """Start the idle timer. Close the connection if the server has too many."""
         self._transport = cast(asyncio.Transport, transport)
         self._idle_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
         peer = transport.get_extra_info("peername")  # None if already disconnected
@@ -179,9 +169,7 @@ class TcpConnection(asyncio.Protocol):
         self._answer_next()
 
     def _answer_next(self) -> None:
-        """Answer the next DNS query in the receive buffer. Resume reading from the socket only if
-        the buffer holds no complete query.
-        """
+        """Answer the next buffered query, or resume reading if there is no complete one."""
         if self._transport.is_closing():
             return
         length = int.from_bytes(self._received[:LENGTH_BYTES], "big")
@@ -202,6 +190,7 @@ class TcpConnection(asyncio.Protocol):
         self._transport.write(len(answer).to_bytes(LENGTH_BYTES, "big") + answer)
         self._idle_timer.cancel()
         self._idle_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
+        # Answer one query per event loop iteration, and do not buffer more input meanwhile.
         self._transport.pause_reading()
         self._loop.call_soon(self._answer_next)
 
@@ -214,8 +203,5 @@ class TcpConnection(asyncio.Protocol):
         self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Stop the idle timer, and remove this connection from the DNS server's open
-        connections.
-        """
         self._idle_timer.cancel()
         self._server.connections.discard(self)

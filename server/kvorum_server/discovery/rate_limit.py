@@ -22,7 +22,7 @@ class Counts:
 
 
 class RateDecision(enum.Enum):
-    """The rate limiter's decision on a DNS query: answer it, redirect it to TCP, or drop it."""
+    """How to handle a query."""
 
     ANSWER = enum.auto()
     POINT_TO_TCP = enum.auto()
@@ -50,11 +50,10 @@ class RateLimit:
         self._networks: Counter[str] = Counter()
 
     def admit(self, source: str, now: float) -> RateDecision:
-        """Count a DNS query from the IP address `source`, and return how to handle the query:
-        answer it, drop it, or tell the client to retry over TCP.
-        """
+        """Count a query from the IP address `source`, and return how to handle it."""
         if int(now) != self._second:
-            self._second, self._total = int(now), 0
+            self._second = int(now)
+            self._total = 0
             self._networks.clear()
         network = network_of(source)
         excess = self._networks[network] - self._network_max

@@ -34,9 +34,7 @@ TTL_SECONDS = 1
 """How long resolvers may cache a response, including a negative one."""
 WEIGHT_MAX = 65_535
 _HEAD = struct.Struct("!HHIH")
-"""The binary layout of the fields that follow the name in a DNS record: type, class, TTL and data
-length.
-"""
+"""The fields that follow the name in a record: type, class, TTL and data length."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +65,7 @@ class ZoneView:
 
 
 class Records:
-    """The records of one DNS zone, built from the cluster's member list and leader in `view`."""
+    """The records of `zone` for one `view`."""
 
     def __init__(self, zone: Name, view: ZoneView) -> None:
         self._zone = zone
@@ -75,8 +73,8 @@ class Records:
         self._by_name: dict[Name, dict[RdataType, list[bytes]]] = {zone: {}}
         self.leader = self.name("leader")
         self.targets: list[bytes] = []
-        """The encoded A and AAAA records of the healthy nodes, each including its DNS name. They
-        are sent in the additional section of responses to SRV and NS queries.
+        """The A and AAAA records of the healthy nodes, with their names, for the additional section
+        of SRV and NS responses.
         """
         for name in ("nodes", "leader", "_kvorum._tcp"):
             self._add_name(self.name(name))
@@ -84,25 +82,21 @@ class Records:
         """The primary name server in the SOA record."""
         for node in view.nodes:
             self._add_node(node, leads=node.name == view.leader)
-        timers = f"1 60 60 60 {TTL_SECONDS}"
+        timers = f"1 60 60 60 {TTL_SECONDS}"  # serial, refresh, retry, expire, negative TTL
         soa = self._add(zone, RdataType.SOA, f"{self._server} hostmaster.{zone} {timers}")
         self.authority = [to_bytes(zone) + soa]
         """The SOA record for negative responses, which sets their cache time."""
 
     def name(self, text: str) -> Name:
-        """Return the full DNS name for `text`, which is relative to the zone. Raise DNSException if
-        `text` is not a valid DNS name.
-        """
+        """Return the full name for `text`, which is relative to the zone, or raise DNSException."""
         return dns.name.from_text(text, self._zone)
 
     def exists(self, name: Name) -> bool:
-        """Return whether this zone contains the DNS name `name` or a subdomain of that name."""
+        """Return whether the zone contains `name` or a subdomain of it."""
         return name in self._by_name
 
     def find(self, name: Name, kind: RdataType) -> list[bytes]:
-        """Return the encoded DNS records of `name` with type `kind`, in the order of the cluster's
-        member list.
-        """
+        """Return the encoded records of `name` and `kind`, in the order of the member list."""
         return self._by_name.get(name, {}).get(kind, [])
 
     def _add_node(self, node: KnownNode, *, leads: bool) -> None:
@@ -131,7 +125,8 @@ class Records:
             weight = min(node.weight, WEIGHT_MAX)
             self._add(self.name("_kvorum._tcp"), RdataType.SRV, f"0 {weight} {node.port} {target}")
             self._add(self._zone, RdataType.NS, str(target))
-            self._server = target if self._server == self._zone else self._server
+            if self._server == self._zone:  # the first healthy node becomes the primary
+                self._server = target
 
     def _name_of(self, node: KnownNode) -> Name | None:
         """Return the DNS name of `node`, or None if its name is not valid in DNS."""
@@ -141,9 +136,7 @@ class Records:
             return None
 
     def _add(self, name: Name, kind: RdataType, text: str) -> bytes:
-        """Add a DNS record of type `kind` for `name`, and return the encoded record. `text` is the
-        record's data in zone file syntax.
-        """
+        """Add a record whose data is `text`, in zone file syntax, and return it encoded."""
         record = encode_record(kind, text)
         present = self._by_name[name].setdefault(kind, [])
         if record not in present:
@@ -151,7 +144,7 @@ class Records:
         return record
 
     def _add_name(self, name: Name) -> None:
-        """Register the DNS name `name` and its parent names as existing in this zone."""
+        """Register `name` and its parents as existing."""
         while name not in self._by_name:
             self._by_name[name] = {}
             name = name.parent()

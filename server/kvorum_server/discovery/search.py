@@ -26,9 +26,7 @@ ANSWER_SECONDS_MAX = 2.0
 
 
 class DiscoveryIncomplete(Exception):
-    """DNS discovery cannot yet find a cluster to join or create. The message is one line that
-    states what is missing.
-    """
+    """There is no cluster to join or create yet. The one-line message states what is missing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,9 +37,10 @@ class Found:
     members: tuple[str, ...] = ()
 
     def describe(self) -> str:
-        """Return the nodes that DNS discovery has found, as a string for a log message."""
-        text = "" if self.initial_cluster is None else self.initial_cluster.text
-        return text or ",".join(self.members)
+        """Return the nodes, for a log message."""
+        if self.initial_cluster is not None:
+            return self.initial_cluster.text
+        return ",".join(self.members)
 
 
 async def find_cluster(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found | None:
@@ -89,23 +88,21 @@ async def search(config: Config, dialler: NodeDialler) -> Found | None:
 async def _discover(config: Config, dialler: NodeDialler) -> Found:
     addresses = await find_nodes(config.discovery_srv)
     others = [address for name, address in addresses.items() if name != config.name]
-    memberships = await asyncio.gather(*(belongs_to_cluster(one, dialler) for one in others))
-    members = [one for one, is_member in zip(others, memberships, strict=True) if is_member]
+    memberships = await asyncio.gather(
+        *(belongs_to_cluster(address, dialler) for address in others)
+    )
+    members = [address for address, is_member in zip(others, memberships, strict=True) if is_member]
     return join_or_bootstrap(config, addresses, members)
 
 
 def join_or_bootstrap(
     config: Config, addresses: Mapping[str, str], members: Sequence[str]
 ) -> Found:
-    """Decide from DNS records whether this node joins a running cluster or bootstraps a new one.
-    Raise DiscoveryIncomplete if neither is possible yet.
+    """Return the `members` to join through, or else the initial nodes of a new cluster.
 
-    `addresses` maps the node names in the SRV records to their addresses. `members` lists the
-    addresses of those nodes that already belong to a cluster.
-
-    If `members` is not empty, the result contains those addresses, through which this node joins.
-    Otherwise it contains the initial nodes of a new cluster. A new cluster requires that the
-    records name exactly ``config.discovery_nodes`` nodes, including this one.
+    `addresses` has the nodes in the SRV records, by name, and `members` the addresses of those that
+    belong to a cluster. A new cluster needs exactly ``config.discovery_nodes`` nodes, including
+    this one; otherwise raise DiscoveryIncomplete.
 
     >>> config = Config(name="n4", discovery_srv="_kvorum._tcp.a")
     >>> join_or_bootstrap(config, {"n1": "a:1"}, ["a:1"]).members
