@@ -45,11 +45,12 @@ AUTH_DISABLED = "FAILED_PRECONDITION"
 UNIMPLEMENTED = "UNIMPLEMENTED"
 """The gRPC status with which a node rejects a request that its release does not support."""
 LOGIN_SECONDS_MAX = 15.0
-"""A restarted node checks each password again, and a retry would add a TLS handshake."""
+"""The timeout of a login. It is long, because a restarted node must check the passwords of all its
+clients again, and each retry would add a TLS handshake.
+"""
 OTHER_LOGIN_SECONDS_MAX = 0.5
-"""How long a new connection waits for the token from a login that is already in flight at another
-node. After that, the connection starts a separate login. A node can verify a few passwords in this
-time.
+"""How long a new connection waits for a login in flight at another node before it starts its own. A
+node can verify a few passwords in this time.
 """
 RENEWAL_SECONDS_MIN = 1.0
 RENEWAL_ADDRESSES_MAX = 7
@@ -71,10 +72,11 @@ class Login:
         if not token.isascii():
             raise InvalidRequest("the token has characters that are not ASCII, so it is invalid")
         self.user = as_text(user, "the name of the user")
-        self.password = password and as_text(password, "the password")
+        self.password = as_text(password, "the password") if password else password
         self._password_file = password_file
         self._token = token
         self._ends_at = float("inf") if token else 0.0
+        """When the token expires, in `boot_time`. The application's own token is never replaced."""
         self._expects_token = password is not None
         """Whether a login is expected to return a token. False if the client has no password, or if
         the last login showed that the node issues no tokens.
@@ -179,7 +181,9 @@ class Login:
             error = None if task.cancelled() else task.exception()
             if error is not None and (task is own or _is_about_password(error)):
                 raise error
-        return own.result() if own is not None and own.done() and not own.cancelled() else None
+        if own is None or not own.done() or own.cancelled():
+            return None
+        return own.result()
 
     def _logins_in_flight(self) -> dict[str, "asyncio.Task[str | None]"]:
         """Return the unfinished login tasks of the running event loop, by node address."""
@@ -219,7 +223,8 @@ class Login:
             return claim_of(self.user) if broken.status == AUTH_DISABLED else ""
         if boot_time() + response.seconds < self._ends_at:
             return None  # a node without a quorum reports a short lifetime
-        self._token, self._expects_token = response.token, True
+        self._token = response.token
+        self._expects_token = True
         self._ends_at = boot_time() + response.seconds
         self._schedule_renewal()
         for task in self._logins_in_flight().values():
@@ -228,6 +233,7 @@ class Login:
         return None
 
     async def _send_password(self, address: str, dial: DialPlain) -> LoginResponse:
+        """Send the password. If it is rejected and the password file has changed, try again."""
         while True:
             request = LoginRequest(user=self.user, password=self.password)
             try:
@@ -263,6 +269,7 @@ def _is_about_password(error: BaseException) -> bool:
 
 
 def _retrieve(task: "asyncio.Task[str | None]") -> None:
+    """Mark the task's exception as retrieved, so that asyncio does not log it."""
     if not task.cancelled():
         task.exception()
 
@@ -290,9 +297,6 @@ class LoggedIn:
         self.close = stream.close
 
     async def read(self) -> bytes | None:
-        """Return the next frame, or None at the end of the stream. Raise `StreamBroken` if the
-        stream has failed.
-        """
         try:
             return await self.wrapped.read()
         except StreamBroken as broken:
@@ -349,9 +353,7 @@ def login_of(
 
 
 def _user_or_token_in(environment: Mapping[str, str]) -> tuple[str | None, str | None]:
-    """Return the user name and the login token from the environment variables in `environment`. At
-    most one of them is set.
-    """
+    """Return the user name and the token in `environment`. At most one of them is set."""
     user, token = environment.get(USER_VARIABLE), environment.get(TOKEN_VARIABLE)
     if user and token:
         raise InvalidRequest(f"both {USER_VARIABLE} and {TOKEN_VARIABLE} are set; unset one")
