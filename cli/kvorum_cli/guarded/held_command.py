@@ -149,19 +149,19 @@ async def run_while_held(
                 )
                 if not code or describe_failure is None:
                     return code
-                if not running.was_interrupted(code):
-                    stopped = Stop(code, describe_failure(held, code))
-                    # A job stores the text of this error.
-                    raise ChildProcessError(f"exit code {code}")
-                # A job whose worker was stopped has not failed, which its block must learn.
-                stopped = Stop(code, released_after_failure(name, code))
-                raise asyncio.CancelledError
+                # A `Job` learns its outcome only from the exception that ends its block. `Stop`
+                # cannot be that exception, so it is raised after the block.
+                if running.was_interrupted(code):
+                    stopped = Stop(code, released_after_failure(name, code))
+                    raise asyncio.CancelledError  # the delivery does not count as a failure
+                stopped = Stop(code, describe_failure(held, code))
+                raise ChildProcessError(f"exit code {code}")  # stored as the job's last error
         except (asyncio.CancelledError, ChildProcessError) as error:
             if stopped is not None:
                 raise stopped from None
-            if not received or isinstance(error, ChildProcessError):
-                raise
-            return DIED_BY_SIGNAL + received[0]
+            if received and isinstance(error, asyncio.CancelledError):
+                return DIED_BY_SIGNAL + received[0]
+            raise
 
 
 def released_after_failure(name: str, code: int) -> str:
