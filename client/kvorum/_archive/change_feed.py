@@ -41,7 +41,7 @@ class Cut:
     groups: list[SegmentGroup]
     catalog: bytes
     monotonic_us: int = 0
-    """The follower's monotonic clock, at most `delay_us` after the leaders' clocks were read."""
+    """The archiver's monotonic clock, at most `delay_us` after the leaders' clocks were read."""
     delay_us: int = 0
     skew_us: int = 0
     """The largest difference between a leader's clock and `time_us`."""
@@ -77,24 +77,28 @@ class ChangeFeed:
 
     async def cut(self) -> Cut:
         """Return the current position, without `after` and `floor`."""
-        # Each round must end in all partitions before the next starts.
+        # Each round must end in all partitions before the next starts. The first one precedes the
+        # reading of the clocks, so its revisions were certainly reached before `time_us`.
         starts = await self._positions(await_prepared=False)
         clocks, started_us = await self._clocks()
-        local_us, monotonic_us = time.time_ns() // 1000, _monotonic_us()
-        time_us = median_low(one.now_us for one in clocks)
+        local_us = time.time_ns() // 1000
+        monotonic_us = _monotonic_us()
+        time_us = median_low(clock.now_us for clock in clocks)
         catalog = await self._catalog()
+        # This round includes everything that was written or prepared before `time_us`.
         cuts = await self._positions(await_prepared=True)
-        # A transaction with a write in the cut had been prepared in all its partitions.
+        # A transaction with a write in `cuts` had been prepared in all its partitions, so one more
+        # round includes its other writes.
         ends = await self._positions(await_prepared=True)
         groups = [
             SegmentGroup(
                 start=start.revision,
                 cut=cut.revision,
                 through=end.revision,
-                log_time=at.log_time,
-                log_origin_us=at.now_us - at.log_time * 1000,
+                log_time=clock.log_time,
+                log_origin_us=clock.now_us - clock.log_time * 1000,
             )
-            for start, at, cut, end in zip(starts, clocks, cuts, ends, strict=True)
+            for start, clock, cut, end in zip(starts, clocks, cuts, ends, strict=True)
         ]
         for group, end in zip(groups, ends, strict=True):
             if end.HasField("ttl_renewed_at"):
@@ -107,13 +111,13 @@ class ChangeFeed:
             catalog,
             monotonic_us=monotonic_us,
             delay_us=monotonic_us - started_us,
-            skew_us=max(abs(one.now_us - time_us) for one in clocks),
+            skew_us=max(abs(clock.now_us - time_us) for clock in clocks),
         )
 
     async def add_digests(self, groups: Sequence[SegmentGroup]) -> None:
         """Set the `change_digest` of each partition."""
-        for group, one in enumerate(groups, 1):
-            one.change_digest = await self._digest(group, one.through)
+        for group, bounds in enumerate(groups, 1):
+            bounds.change_digest = await self._digest(group, bounds.through)
 
     async def continues(self, groups: Sequence[SegmentGroup]) -> bool:
         """Return whether the cluster's history includes the last changes of `groups`.
@@ -121,12 +125,12 @@ class ChangeFeed:
         Revisions do not prove this, because a cluster reuses them after it has returned to a disk
         snapshot. A compacted change, or one without a digest, counts as included.
         """
-        for group, one in enumerate(groups, 1):
+        for group, bounds in enumerate(groups, 1):
             try:
-                digest = await self._digest(group, one.through)
+                digest = await self._digest(group, bounds.through)
             except FutureRevision:
                 return False
-            if digest and one.change_digest and digest != one.change_digest:
+            if digest and bounds.change_digest and digest != bounds.change_digest:
                 return False
         return True
 
@@ -153,7 +157,8 @@ class ChangeFeed:
             route = self._caller.dispatcher.route(group)
             result = await self._caller.query(route, query, CHANGES, None)
             yield result.page
-            query.changes.cursor, has_more = result.cursor, bool(result.cursor)
+            query.changes.cursor = result.cursor
+            has_more = bool(result.cursor)
             if result.page.changes:
                 # A compaction of what has been read must not fail the rest.
                 query.changes.after_revision = result.page.changes[-1].item.mod_revision - 1
@@ -164,7 +169,8 @@ class ChangeFeed:
 
     async def reported_archives(self) -> tuple[ArchiveStatus, ...]:
         """Return the archives of which the cluster has a report."""
-        caller, dispatcher = self._caller, self._caller.dispatcher
+        caller = self._caller
+        dispatcher = caller.dispatcher
         status = await cluster_status(
             caller.environment.dial,
             dispatcher.addresses(),
@@ -184,8 +190,10 @@ class ChangeFeed:
                 return positions, started_us
 
     async def _positions(self, *, await_prepared: bool) -> list[ChangesResult]:
-        caller, query = self._caller, Query(changes=ChangesQuery(await_prepared=await_prepared))
-        routes = map(caller.dispatcher.route, (await caller.table("backup follow", None)).groups)
+        caller = self._caller
+        query = Query(changes=ChangesQuery(await_prepared=await_prepared))
+        table = await caller.table("backup follow", None)
+        routes = map(caller.dispatcher.route, table.groups)
         calls = [caller.start_query(route, query, CHANGES, None) for route in routes]
         return await caller.finish_all(calls)
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from kvorum._archive.lookup import Index, time_text
-from kvorum._archive.objects import Archive, Segment
+from kvorum._archive.objects import Archive, ArchiveSegment
 from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import SegmentHeader
 from kvorum_proto.command_pb2 import HistoryEvent
@@ -17,7 +17,7 @@ from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 BATCH_SEGMENTS = 16
 """The segments that are read together. No read continues while the search is suspended."""
 
-Changes = list[tuple[int, HistoryEvent]]
+GroupChanges = list[tuple[int, HistoryEvent]]
 """Changes with their groups."""
 
 
@@ -25,7 +25,7 @@ Changes = list[tuple[int, HistoryEvent]]
 class Batch:
     """The next changes, and the parts of the searched period that the archive lacks."""
 
-    changes: Changes = field(default_factory=list)
+    changes: GroupChanges = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
 
@@ -49,6 +49,7 @@ class ChangeSearch:
         self._until_us = until_us
         self._names = _UserNames(index.archive)
         self._pending: dict[int, deque[HistoryEvent]] = defaultdict(deque)
+        """By partition, the changes that were found but not yielded yet, newest first."""
 
     def batches(self) -> Iterator[Batch]:
         """Yield the changes. Those of different partitions are ordered by time."""
@@ -59,9 +60,8 @@ class ChangeSearch:
             selected = self._select(numbers[start:])
             for offset in range(0, len(selected), BATCH_SEGMENTS):
                 batch = Batch()
-                for read in list(
-                    self._archive.read_ahead(selected[offset : offset + BATCH_SEGMENTS])
-                ):
+                batch_numbers = selected[offset : offset + BATCH_SEGMENTS]
+                for read in list(self._archive.read_ahead(batch_numbers)):
                     self._add(read, batch)
                 yield batch
             yield Batch(self._pop_after(-1))
@@ -84,15 +84,15 @@ class ChangeSearch:
             last = reached.number if reached else last
         return range(last, first - 1, -1)
 
-    def _add(self, read: Future[Segment], batch: Batch) -> None:
+    def _add(self, read: Future[ArchiveSegment], batch: Batch) -> None:
         try:
             segment = read.result()
-            found = [
-                (group, change)
-                for group, page in self._archive.pages(segment)
-                # A reference to a change would keep its whole page in memory.
-                for change in (_copy(one) for one in page.changes if self._matches(one.item.key))
-            ]
+            found: GroupChanges = []
+            for group, page in self._archive.pages(segment):
+                for change in page.changes:
+                    if self._matches(change.item.key):
+                        # A reference to a change would keep its whole page in memory.
+                        found.append((group, _copy(change)))
         except Damaged as damage:
             batch.warnings.append(f"changes may be missing from the list: {damage}")
             return
@@ -110,25 +110,29 @@ class ChangeSearch:
         """Return a warning if changes of the period precede `header`, but are not archived."""
         if self._since_us is not None and self._since_us >= header.since_us:
             return ""
-        location, since = self._archive.location, time_text(header.since_us)
+        location = self._archive.location
+        since = time_text(header.since_us)
         if header.number == self._index.numbers[0]:
-            is_expected = (
-                self._since_us is None and (self._until_us or header.since_us) >= header.since_us
-            )
-            return "" if is_expected else f"{location} starts at {since}"
-        before = None if header.previous else self._archive.first_readable([header.number - 1])
-        if before is None or (
-            self._until_us is not None and self._until_us <= before.header.time_us
-        ):
+            # A search without a start is meant to stop here, unless its whole period is earlier.
+            ends_earlier = self._until_us and self._until_us < header.since_us
+            if self._since_us is None and not ends_earlier:
+                return ""
+            return f"{location} starts at {since}"
+        if header.previous:  # the segment continues its predecessor, so no change is missing
+            return ""
+        before = self._archive.first_readable([header.number - 1])
+        if before is None:
+            return ""
+        if self._until_us is not None and self._until_us <= before.header.time_us:
             return ""
         return f"{location} lacks changes between {time_text(before.header.time_us)} and {since}"
 
-    def _pop_after(self, time_us: int) -> Changes:
+    def _pop_after(self, time_us: int) -> GroupChanges:
         """Remove and return the pending changes that are later than `time_us`."""
-        popped: Changes = []
-        while heads := {g: one[0].time_us for g, one in sorted(self._pending.items()) if one}:
-            group = max(heads, key=lambda one: heads[one])
-            if heads[group] <= time_us:
+        popped: GroupChanges = []
+        while groups := [group for group in sorted(self._pending) if self._pending[group]]:
+            group = max(groups, key=lambda candidate: self._pending[candidate][0].time_us)
+            if self._pending[group][0].time_us <= time_us:
                 break
             popped.append((group, self._pending[group].popleft()))
         return popped
@@ -152,10 +156,10 @@ class _UserNames:
         """Return the name of `user`, who wrote in the segment `header`."""
         self._read_catalog(header, user)
         # The user may have been removed during the segment.
-        if user not in self._names and (
-            before := self._archive.first_readable([header.number - 1])
-        ):
-            self._read_catalog(before.header, user)
+        if user not in self._names:
+            before = self._archive.first_readable([header.number - 1])
+            if before is not None:
+                self._read_catalog(before.header, user)
         return self._names.setdefault(user, f"#{user}")
 
     def _read_catalog(self, header: SegmentHeader, user: int) -> None:
@@ -170,7 +174,6 @@ class _UserNames:
         # A segment stores the catalog only if that or the base differs from its predecessor's.
         numbers = range(header.base.first_segment, header.number + 1)
         with suppress(Damaged):
-            source = self._archive.segment(
-                numbers[bisect_left(numbers, True, key=has_same_catalog)]
-            )
-            self._names.update((one.number, one.name) for one in source.header.catalog.users.users)
+            position = bisect_left(numbers, True, key=has_same_catalog)
+            catalog = self._archive.segment(numbers[position]).header.catalog
+            self._names.update((account.number, account.name) for account in catalog.users.users)

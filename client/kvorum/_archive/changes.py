@@ -20,9 +20,11 @@ CREATE TABLE changes (id INTEGER PRIMARY KEY, part, key, lease, start, size, txn
 CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
 """
 
-# A late change was applied after the time. Its unit is its transaction, or else its revision.
-# A unit counts nevertheless if a part of it is not late, or if it was prepared everywhere by then
-# and so may have been acknowledged. A write that counts may depend on earlier writes to its key.
+# A *late* change was applied after the restored time. Late changes are kept or dropped by *unit*: a
+# whole transaction, or else one revision. The three SELECTs keep (count) a unit if:
+# 1. another part of it is not late, because a transaction must not be split;
+# 2. it was prepared in all partitions by that time, because it may have been acknowledged; or
+# 3. a counted unit writes the same key afterwards, because that write may depend on it.
 DROP_LATE = """
 WITH RECURSIVE counted (unit) AS (
     SELECT txn FROM changes WHERE txn IN (SELECT unit FROM late) AND id NOT IN (SELECT id FROM late)
@@ -34,7 +36,7 @@ DELETE FROM changes WHERE id IN (SELECT id FROM late WHERE unit NOT IN counted)
 """
 
 
-class Changes:
+class SelectedChanges:
     """The changes up to `time_us`, with whole transactions.
 
     In each of `groups`, the time selects a revision between `floor` and `cut`, so that a wrong
@@ -45,6 +47,7 @@ class Changes:
         self._groups = groups
         self._time_us = time_us
         self._late_groups: set[int] = set()
+        """The partitions that have had a late change. All their further changes are late too."""
         self._count = 0
         self._items = tempfile.TemporaryFile(dir=scratch)  # noqa: SIM115 - see `close`
         self._db = sqlite3.connect("")
@@ -64,18 +67,24 @@ class Changes:
 
     def add(self, group: int, page: ChangePage) -> None:
         """Add the next changes of `group`."""
+        # A lease that a write has recorded is exact. The page describes it as it was when read.
         recorded = {change.item.lease for change in page.changes if change.leases.ttl_ms}
-        leases = (decode_lease(one) for lease, one in page.leases.items() if lease not in recorded)
+        leases = (
+            decode_lease(encoded) for lease, encoded in page.leases.items() if lease not in recorded
+        )
         self.leases.describe(group, leases, self._origin(group))
-        bounds, start, rows = self._groups[group - 1], self._items.tell(), []
-        floor, through = bounds.floor, bounds.through
+        floor = self._groups[group - 1].floor
+        through = self._groups[group - 1].through
+        start = self._items.tell()
+        rows = []
         for change in page.changes:
-            item, size = change.item, 0
+            item = change.item
             key, revision, lease = item.key, item.mod_revision, item.lease
             if revision > through:
                 break
             if lease:
                 self.leases.add_version(key, revision, lease)
+            size = 0  # a delete has no item
             if item.version:
                 numbers = item.create_revision, revision, item.version, lease
                 size = self._items.write(encode_item(key, item.value, *numbers))
@@ -92,22 +101,34 @@ class Changes:
         return Origin.LATER if group in self._late_groups else Origin.EARLIER
 
     def _note_if_late(self, group: int, change: HistoryEvent) -> None:
-        author, revision = change.author, change.item.mod_revision
-        is_in_cut = revision <= self._groups[group - 1].cut
-        if group in self._late_groups or change.time_us > self._time_us or not is_in_cut:
-            # The time of a change after `start` was not compared with the segment's times.
-            ahead_us = change.time_us - self._time_us
-            if change.log_time and ahead_us > 0 and revision <= self._groups[group - 1].start:
-                self.later_log_times.setdefault(group, change.log_time - ahead_us // 1000)
-            if change.log_time:
-                self.next_log_times.setdefault(group, change.log_time)
-            self._late_groups.add(group)
-            unit = author.transaction or f"{group} {revision}"
-            prepared_us = (author.started_us or change.time_us) if author.transaction else None
-            row = self._count, change.item.key, unit, prepared_us, is_in_cut
-            self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?)", row)
-        elif change.log_time:  # nodes of release 0.5 send none
+        author = change.author
+        revision = change.item.mod_revision
+        bounds = self._groups[group - 1]
+        is_in_cut = revision <= bounds.cut
+        is_late = group in self._late_groups or change.time_us > self._time_us or not is_in_cut
+        if change.log_time:  # nodes of release 0.5 send none
+            self._note_log_time(group, change, is_late=is_late)
+        if not is_late:
+            return
+        self._late_groups.add(group)
+        unit: bytes | str = f"{group} {revision}"
+        prepared_us = None
+        if author.transaction:
+            unit = author.transaction
+            prepared_us = author.started_us or change.time_us
+        row = self._count, change.item.key, unit, prepared_us, is_in_cut
+        self._db.execute("INSERT INTO late VALUES (?, ?, ?, ?, ?)", row)
+
+    def _note_log_time(self, group: int, change: HistoryEvent, *, is_late: bool) -> None:
+        if not is_late:
             self.log_times[group] = change.log_time
+            return
+        self.next_log_times.setdefault(group, change.log_time)
+        # Counting back relies on the change's time. `SegmentTimes` has compared that time with the
+        # end of the segment only for the revisions up to `start`.
+        ahead_us = change.time_us - self._time_us
+        if ahead_us > 0 and change.item.mod_revision <= self._groups[group - 1].start:
+            self.later_log_times.setdefault(group, change.log_time - ahead_us // 1000)
 
     def finish(self) -> None:
         """Select the changes. Call this after the last `add`."""

@@ -1,8 +1,12 @@
 """Detect a wrong clock, which makes the times within a segment meaningless.
 
-There are three references: the follower's wall clock, its monotonic clock, and each partition's log
+There are three references: the archiver's wall clock, its monotonic clock, and each partition's log
 time. The *origin* of a log time is the leader's clock minus the log time. The log time pauses while
 a partition has no leader, so its origin may increase. It decreases only if a clock is set back.
+
+The functions compare the last stored segment, `last`, with a new `cut`. `earlier` is the cut of
+`last` if this process has made it, or else its first cut since `last`, or None. Monotonic times are
+not stored, so only `earlier` provides one.
 """
 
 from collections.abc import Sequence
@@ -14,23 +18,20 @@ TOLERANCE_US = 250_000
 """Smaller errors of the leaders' clocks are ignored."""
 
 OFFSET_TOLERANCE_US = 60_000_000
-"""The tolerance between wall clocks. Two segments may come from followers on different machines."""
+"""The tolerance between wall clocks. Two segments may come from archivers on different machines."""
 
 DRIFT_MAX = 0.001
 """NTP changes the rate of each of two clocks by up to 500 ppm."""
 
 
 def tolerance_us(last: SegmentHeader, cut: Cut) -> float:
-    """Return the largest change of an origin since `last` that is not taken for a step."""
+    """Return the largest change of an origin since `last` that does not count as a set clock."""
     # A partition may have moved to another of the current leaders, whose clocks differ.
     return TOLERANCE_US + cut.skew_us + elapsed_us(last, cut, None) * DRIFT_MAX
 
 
 def elapsed_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
-    """Return a lower bound of the time between the segment `last` and `cut`.
-
-    `earlier` is this process's first cut since `last`, or the cut of `last` itself.
-    """
+    """Return a lower bound of the time between the segment `last` and `cut`."""
     pairs = zip(last.groups, cut.groups, strict=False)
     durations = [(now.log_time - before.log_time) * 1000 for before, now in pairs]
     if earlier is not None:
@@ -39,13 +40,16 @@ def elapsed_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
 
 
 def is_measured(last: SegmentHeader, earlier: Cut | None) -> bool:
-    """Return whether this process has made the cut of `last`. See `elapsed_us` for `earlier`."""
+    """Return whether this process has made the cut of `last`."""
     return earlier is not None and earlier.time_us == last.time_us
 
 
 def steady_time_us(header: SegmentHeader) -> int:
-    """Return the steady time of `header`. Release 0.5 has recorded only the log time."""
-    return header.steady_time_us or max((one.log_time for one in header.groups), default=0) * 1000
+    """Return the *steady time* of `header`: the retention's clock, which no wall clock affects."""
+    if header.steady_time_us:
+        return header.steady_time_us
+    # Release 0.5 has recorded only the log time.
+    return max((bounds.log_time for bounds in header.groups), default=0) * 1000
 
 
 def next_steady_time_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
@@ -72,12 +76,12 @@ def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
     if abs(cut.clock_offset_us - last.clock_offset_us) > OFFSET_TOLERANCE_US:
         return True
     if earlier is None:
-        # A restarted follower has no monotonic reference. If the clock had been set back and has
+        # A restarted archiver has no monotonic reference. If the clock had been set back and has
         # now passed its old value faster than the log time, it may have been corrected.
         uncounted_us = cut.time_us - last.time_us - elapsed_us(last, cut, None)
         has_passed = last.time_us < last.previous_run_end_us <= cut.time_us
         return has_passed and uncounted_us > tolerance_us(last, cut)
-    # The offset does not change if the follower and the leaders share the clock that was set.
+    # The offset does not change if the archiver and the leaders share the clock that was set.
     return _step_us(cut, earlier) != 0
 
 
@@ -86,9 +90,10 @@ def _step_us(cut: Cut, earlier: Cut | None) -> int:
     if earlier is None:
         return 0
     duration_us = cut.monotonic_us - earlier.monotonic_us
-    uncertainty_us = max(one.delay_us + one.skew_us for one in (cut, earlier))
+    uncertainty_us = max(cut.delay_us + cut.skew_us, earlier.delay_us + earlier.skew_us)
+    allowed_us = TOLERANCE_US + uncertainty_us + duration_us * DRIFT_MAX
     step_us = cut.time_us - earlier.time_us - duration_us
-    return step_us if abs(step_us) > TOLERANCE_US + uncertainty_us + duration_us * DRIFT_MAX else 0
+    return step_us if abs(step_us) > allowed_us else 0
 
 
 def interrupted_groups(last: SegmentHeader, ends: Sequence[SegmentGroup], cut: Cut) -> set[int]:
@@ -101,7 +106,7 @@ def interrupted_groups(last: SegmentHeader, ends: Sequence[SegmentGroup], cut: C
     for group, (before, end, now) in enumerate(zip(last.groups, ends, cut.groups, strict=True), 1):
         if before.HasField("log_origin_us"):
             origin_us = before.log_origin_us
-            idle_us = (before.log_time - (before.idle_since or before.log_time)) * 1000
+            idle_us = (before.log_time - before.idle_since) * 1000 if before.idle_since else 0
         else:  # written by 0.5; `ends` lacks a digest if the base has the last change
             origin_us = last.time_us - before.log_time * 1000
             idle_us = 0 if end.change_digest else last.time_us - last.base.time_us

@@ -1,4 +1,11 @@
-"""Run ``kvorum backup follow``. All its state can be read from the archive again."""
+"""The *archiver*, which runs ``kvorum backup follow``. Messages call it a follower.
+
+Each *step* takes a cut of the cluster and appends the changes up to it as one segment. If the chain
+of segments cannot be continued, the tail gets a *problem*, and the step first saves a new base.
+
+All state can be read from the archive again, so an archiver may stop at any time. Several may share
+an archive: the store accepts each segment number only once, and the loser reads the new tail.
+"""
 
 import asyncio
 import io
@@ -87,15 +94,18 @@ class _BaseBackoff:
         if overdue < 0:
             wait = f"waiting {self._delay_seconds:g} s between full backups"
             raise ArchiveError(f"{problem}; {wait}")
-        doubled = min(UPKEEP_SECONDS, 2 * (self._delay_seconds or self._first_seconds))
-        self._delay_seconds = 0 if overdue > UPKEEP_SECONDS else doubled
+        if overdue > UPKEEP_SECONDS:  # the first attempt, or the first after a long time
+            self._delay_seconds = 0
+        else:
+            previous = self._delay_seconds or self._first_seconds
+            self._delay_seconds = min(UPKEEP_SECONDS, 2 * previous)
         try:
             yield
         finally:
             self._ended = time.monotonic()
 
 
-class Follower:
+class Archiver:
     """Appends segments. A second task saves bases and deletes expired objects."""
 
     def __init__(
@@ -109,13 +119,17 @@ class Follower:
         self._options = options
         self._new: NewBase | None = None
         self._oldest = 0
+        """The `oldest_segment` to record in the next segment, or 0 to keep the current one."""
         self._saving = asyncio.Lock()
-        self._state = ("", "")
+        self._state = ""
+        self._state_text = ""
         self._backoff = _BaseBackoff(options.interval_seconds)
         self._is_tail_suspect = False
+        """Whether the next step must list the archive, instead of checking only its end."""
         self._is_chain_verified = False
         self._damage_by_base: dict[str, str] = {}
         self._earlier_cut: Cut | None = None
+        """The `earlier` of the module `clocks`."""
         self._idle: _Draft | None = None
         """The last idle step since the tail. It is stored only if a gap follows."""
         self._unconfirmed: _Draft | None = None
@@ -124,24 +138,25 @@ class Follower:
         self._has_delete_failed = False
 
     @classmethod
-    async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Follower":
+    async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Archiver":
         """Check the cluster and the store. Errors are not retried, because they may be typos."""
         archive = Archive(store, (await ChangeFeed(client).connect()).hex())
-        follower = cls(client, archive, await in_daemon_thread(lambda: Tail.read(archive)), options)
+        tail = await in_daemon_thread(lambda: Tail.read(archive))
+        archiver = cls(client, archive, tail, options)
         try:
             await in_daemon_thread(lambda: check_store(store))
         except StoreFull:
-            await follower._free_space()
+            await archiver._free_space()
             await in_daemon_thread(lambda: check_store(store))
-        if follower._tail.number == 1:
-            await follower._check_new_archive()
-        return follower
+        if archiver._tail.number == 1:
+            await archiver._check_new_archive()
+        return archiver
 
     async def _check_new_archive(self) -> None:
         """Report damage if the cluster has been archived to this empty location before."""
         if not await self._reporter.is_known():
             return
-        # The report may be from a follower that has just started the archive, or from before
+        # The report may be from an archiver that has just started the archive, or from before
         # `recover --force-new-cluster`, which changes the cluster's folder.
         store = self._archive.store
         if await in_daemon_thread(lambda: archived_clusters(store, store.names(""))):
@@ -171,7 +186,7 @@ class Follower:
             self._options.report("warning", f"the last changes may not be saved: {reason}")
 
     async def _append_last(self) -> None:
-        # Another follower, or an upload of the cancelled step, may take the segment's number.
+        # Another archiver, or an upload of the cancelled step, may take the segment's number.
         while True:
             await self._refresh_tail()
             cut = await self._feed.cut()
@@ -199,27 +214,31 @@ class Follower:
             await asyncio.sleep(pause)
 
     async def step(self) -> None:
-        """Archive the changes up to now, unless another follower is doing so."""
+        """Archive the changes up to now, unless another archiver is doing so."""
         if await self._refresh_tail() and not self._tail.problem:
             return self._enter("standby", "another follower is writing the archive; standing by")
         await self._check_chain()
         try:
             await self._append()
         except StoreFull:
-            if self._state[0] != "retrying":
+            if self._state != "retrying":
                 await self._free_space()
             raise
         except Compacted:
+            # Only a base that is saved after the compaction can continue the archive. If the tail
+            # had a problem already, `_new` was meant to solve it, but is now too old itself.
             unused = self._new if self._tail.problem else None
-            end = time_text(self._last_header().time_us)
-            gap = f"the changes after {end} were compacted, so the archive has a gap"
-            self._tail, self._new = replace(self._tail, problem=self._tail.problem or gap), None
+            self._new = None
+            if not self._tail.problem:
+                end = time_text(self._last_header().time_us)
+                gap = f"the changes after {end} were compacted, so the archive has a gap"
+                self._tail = replace(self._tail, problem=gap)
             if unused:
                 await self._discard(unused.base)
             await self._append()
 
     async def _refresh_tail(self) -> bool:
-        """Read the current tail. Return whether another follower has appended."""
+        """Read the current tail. Return whether another archiver has appended."""
         known = self._tail
         read = Tail.read if self._is_tail_suspect else known.refreshed
         self._is_tail_suspect = False
@@ -227,9 +246,11 @@ class Follower:
         if known.last.header.number and not self._tail.last.header.number:
             self._reporter.add_damage(f"the segments of {self._archive.location} were lost")
         if self._unconfirmed and self._unconfirmed.header == self._tail.last.header:
+            # The new segment is this process's own, whose upload was not acknowledged.
             self._note_stored(self._unconfirmed)
             return False
         if self._tail.last.checksum != known.last.checksum:
+            # These were measured from a segment that is no longer the last one.
             self._earlier_cut = None
             self._idle = None
         return self._tail.number > known.number
@@ -238,7 +259,7 @@ class Follower:
         return self._idle.header if self._idle else self._tail.last.header
 
     async def _check_chain(self) -> None:
-        """Give the tail a problem if its chain was damaged when this follower started."""
+        """Give the tail a problem if its chain was damaged when this archiver started."""
         if self._tail.problem:
             self._is_chain_verified = True  # a new chain starts anyway
             return
@@ -251,7 +272,7 @@ class Follower:
                 with suppress(KvorumError):  # the new base must follow in any case
                     await self._catch_up_on_previous_base(last)
             self._is_chain_verified = True
-        # The damage remains if another follower extends the chain before this one replaces it.
+        # The damage remains if another archiver extends the chain before this one replaces it.
         if known_damage := self._damage_by_base.get(last.base.file.name):
             self._tail = self._tail.damaged(known_damage)
 
@@ -306,12 +327,16 @@ class Follower:
         return ""
 
     async def _append(self) -> None:
+        """Append one segment, after a new base if the tail has a problem."""
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
         await self._check_history(cut)
-        if self._idle and (problem := self._tail.problem) and not self._tail.is_damaged:
+        problem = self._tail.problem
+        if problem and self._idle and not self._tail.is_damaged:
+            # A gap follows, and would start at the last stored segment. The idle step proves that
+            # nothing changed for some time after that, so storing it keeps that time restorable.
             if not await self._save_idle(self._idle):
                 return
-            self._tail = replace(self._tail, problem=problem)
+            self._tail = replace(self._tail, problem=problem)  # storing has replaced the tail
         tail = self._tail
         if tail.is_damaged:
             self._reporter.add_damage(tail.problem)
@@ -331,7 +356,7 @@ class Follower:
             self._enter("following", f"saving the changes to {self._archive.location} {every}")
 
     async def _save_segment(self, cut: Cut, *, even_if_idle: bool = False) -> bool:
-        """Complete the archive up to `cut`. Return False if another follower was first."""
+        """Complete the archive up to `cut`. Return False if another archiver was first."""
         await self._update_keep()
         header = self._tail.next_header(cut, self._new, self._oldest, self._earlier_cut)
         header.cluster_id = bytes.fromhex(self._archive.cluster)
@@ -374,7 +399,8 @@ class Follower:
         self._unconfirmed = None
         if self._new is draft.new:  # otherwise `renew_base` finished during the write
             self._new = None
-        header, last_us = draft.header, draft.tail.last.header.time_us
+        header = draft.header
+        last_us = draft.tail.last.header.time_us
         if 0 < last_us < header.since_us:
             self._reporter.add_gap(last_us, header.since_us)
         if header.since_us != last_us and not draft.tail.problem:
@@ -397,16 +423,18 @@ class Follower:
         """Store `draft`, or instead the idle step before it if `draft` has a gap."""
         header = draft.header
         is_behind = header.time_us - header.since_us > UPKEEP_SECONDS * 1e6
-        if is_behind and self._state[0] != "retrying":
+        if is_behind and self._state != "retrying":
             self._enter("catching_up", f"reading the changes since {time_text(header.since_us)}")
-        is_quiet = self._state[0] == "following" or self._saving.locked()
+        is_quiet = self._state == "following" or self._saving.locked()
         bar = nullcontext(show_nothing) if is_quiet else self._options.progress("catching up")
         with scratch_errors(None), tempfile.TemporaryFile() as file, bar as show:
             times = SegmentTimes(draft.tail.last.header, header, draft.cut, self._earlier_cut)
             checksum = await self._copy_changes(file, header, times.add, show)
             if self._idle and times.has_gap and not draft.tail.problem:
                 return await self._save_idle(self._idle)
-            if times.update_header():  # the header is first, so the file restarts
+            if times.update_header():
+                # The changes have revealed a gap. The header is the first block, and the checksums
+                # of all later blocks depend on it, so the whole file is written again.
                 file.truncate(file.seek(0))
                 checksum = await self._copy_changes(file, header, lambda *_: None, show)
             if not await self._feed.continues(header.groups):
@@ -422,8 +450,8 @@ class Follower:
     ) -> bytes:
         """Write a segment, pass each page to `observe`, and return the checksum."""
         writer = SegmentWriter(file, header)
-        for group, one in enumerate(header.groups, 1):
-            async for page in self._feed.pages(group, one.after, one.through):
+        for group, bounds in enumerate(header.groups, 1):
+            async for page in self._feed.pages(group, bounds.after, bounds.through):
                 observe(group, page)
                 writer.page(group, page)
                 show(f"partition {group} of {len(header.groups)}", file.tell(), None)
@@ -468,7 +496,7 @@ class Follower:
 
     async def _keep_maintaining(self) -> NoReturn:
         while True:
-            await self._until(lambda: self._state[0] == "following")
+            await self._until(lambda: self._state == "following")
             # A full store must not prevent the deletions that would free it.
             for task in (self.expire, self._renew_base_if_due):
                 try:
@@ -485,15 +513,16 @@ class Follower:
     async def renew_base(self) -> None:
         """Save a base for the following segments, and compare it with the earlier ones."""
         new = await self._save_base()
+        # The comparison replays the segments up to the base's revisions, so it must wait for them.
         while self._tail.problem or not new.precedes(self._tail.last.header):
             await asyncio.sleep(self._options.interval_seconds)
             if not await self._feed.continues(new.ends):
                 return  # the archive may never reach the revisions of this base
         last = self._tail.last.header
-        if last.base.first_segment < new.base.first_segment <= self._tail.number:
+        if self._tail.accepts(new):
             self._new = new
-            arguments = self._archive, last, new.base, new.revisions
-            if problem := await in_daemon_thread(lambda: replay_problem(*arguments)):
+            compare = partial(replay_problem, self._archive, last, new.base, new.revisions)
+            if problem := await in_daemon_thread(compare):
                 self._reporter.add_damage(problem)
                 self._options.report("warning", f"{problem}; later times are not affected")
 
@@ -504,7 +533,8 @@ class Follower:
         """
         numbers = await in_daemon_thread(self._archive.numbers)
         listed = await in_daemon_thread(lambda: Tail.read(self._archive, numbers))
-        # A step misses a deleted segment, and that its own numbers expired during a long pause.
+        # A step checks only the end of the archive. It would notice neither a deleted segment in
+        # the middle, nor that the number after its tail has expired during a long pause.
         self._is_tail_suspect = bool(listed.problem) or listed.number > self._tail.number
         await self._delete_before(listed.last.header.oldest_segment, numbers)
         await self._choose_oldest(numbers)
@@ -544,6 +574,10 @@ class Follower:
             await asyncio.sleep(self._options.interval_seconds)
 
     def _enter(self, state: str, text: str) -> None:
-        if self._state != (state, text):
-            self._state = state, text
+        if (self._state, self._state_text) != (state, text):
+            self._state, self._state_text = state, text
             self._options.report(state, text)
+
+
+Follower = Archiver
+"""The name that the CLI imports."""

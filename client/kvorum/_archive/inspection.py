@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from kvorum._archive.lookup import Index
-from kvorum._archive.objects import Archive, Segment, Show, segment_name
+from kvorum._archive.objects import Archive, ArchiveSegment, Show, segment_name
 from kvorum._archive.store import Damaged
 from kvorum_proto.archive_pb2 import ArchiveBase
 
@@ -26,14 +26,20 @@ def inspect_archive(archive: Archive, show: Show) -> Report:
         index = Index(archive)
     except Damaged as damage:
         return Report(problems=[str(damage)])
-    report, oldest = Report(), index.newest.oldest_segment
-    expected = chain_start = oldest
-    previous: Segment | None = None
-    seen_base, good_base = oldest - 1, 0  # by their first segments
+    report = Report()
+    oldest = index.newest.oldest_segment
+    expected = oldest
+    previous: ArchiveSegment | None = None
+    chain_start = oldest  # the first segment since which none was missing or damaged
+    # Bases are identified by their first segments.
+    seen_base = oldest - 1
+    good_base = 0
     for number, read in zip(index.numbers, archive.read_ahead(index.numbers), strict=True):
         if number > expected:
-            more = f", and so are the next {number - expected - 1}" * (number - expected > 1)
-            report.problems.append(f"{archive.location}/{segment_name(expected)} is missing{more}")
+            problem = f"{archive.location}/{segment_name(expected)} is missing"
+            if number > expected + 1:
+                problem += f", and so are the next {number - expected - 1}"
+            report.problems.append(problem)
             previous = None
         expected = number + 1
         try:
@@ -47,16 +53,20 @@ def inspect_archive(archive: Archive, show: Show) -> Report:
             report.problems.append(str(damage))
             previous = None
             continue
-        previous, header = segment, segment.header
+        previous = segment
+        header = segment.header
         report.segments += 1
         report.size_bytes += segment.size_bytes
         show(f"segment {report.segments} of {len(index.numbers)}", report.size_bytes, None)
         if header.base.first_segment > seen_base:
             seen_base = header.base.first_segment
-            good_base = seen_base if _verify(archive, header.base, report, show) else good_base
+            if _verify(archive, header.base, report, show):
+                good_base = seen_base
+        # A restore needs an intact base and every segment since. It can use an earlier base.
         if good_base >= chain_start:
-            continues = report.periods and report.periods[-1][1] == header.since_us
-            since_us = report.periods.pop()[0] if continues else header.since_us
+            since_us = header.since_us
+            if report.periods and report.periods[-1][1] == since_us:
+                since_us, _ = report.periods.pop()
             report.periods.append((since_us, header.time_us))
     return report
 

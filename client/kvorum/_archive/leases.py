@@ -1,7 +1,7 @@
 """Choose the leases of a restored state. They are kept on disk, like the changes.
 
 From feature level 8, each write records its lease. For an older write, a segment describes the
-lease only if it still existed when the follower read it. Each put with a TTL ends the key's
+lease only if it still existed when the archiver read it. Each put with a TTL ends the key's
 previous lease, so the lease of a key that was refreshed often may be unknown.
 
 A key with a TTL is restored with its remaining time if that is known. Keep-alives are not archived,
@@ -30,6 +30,8 @@ class Origin(enum.IntEnum):
     """A change up to the restored time. The last one counts."""
 
 
+# `leases` has the best description of each lease, `versions` the lease of each version of a key,
+# and `used` the leases of the restored keys, with their first key and their number of keys.
 SCHEMA = """
 CREATE TABLE leases (
     part, id, ttl_ms, is_ending, is_private, owner, deadline, origin, PRIMARY KEY (part, id)
@@ -65,6 +67,7 @@ WHERE part = :part AND deadline - ttl_ms <= :renewed_at AND NOT is_ending
 AND id IN (SELECT id FROM used WHERE part = :part)
 """
 
+# The leases of `grant_lease`, which exist in all partitions.
 CREATE_GRANTED = """
 CREATE TABLE granted AS SELECT id, ttl_ms, owner FROM used JOIN leases USING (part, id)
 WHERE NOT is_private AND NOT is_ending AND id < ? GROUP BY id
@@ -149,7 +152,7 @@ class Leases:
 
     def _forget_deadlines(self, group: int, end: SegmentGroup) -> int:
         """Delete the uncertain deadlines, and return how many a keep-alive may have changed."""
-        if not end.HasField("ttl_renewed_at"):
+        if not end.HasField("ttl_renewed_at"):  # the segment does not record keep-alives
             self._db.execute("UPDATE leases SET deadline = NULL WHERE part = ?", (group,))
             return 0
         if not end.ttl_renewed_at:
@@ -180,7 +183,8 @@ class Leases:
         """Yield the leases of `group` at `log_time` in id order. An unknown one expires
         immediately.
         """
-        # All records of a block have the same layout.
+        # All records of a block have the same layout, so either each has a remaining time or none
+        # has. Both 0 and None stand for the full TTL.
         count = "SELECT count(deadline) FROM leases WHERE part = ?"
         full_ttl = 0 if self._db.execute(count, (group,)).fetchone()[0] else None
         query = (
@@ -190,10 +194,12 @@ class Leases:
         for lease, ttl_ms, is_ending, is_private, owner, deadline in self._db.execute(
             query, (group,)
         ):
-            if not ttl_ms:
+            if not ttl_ms:  # an unknown lease is restored as one that is ending
                 yield encode_lease(lease, 1, True, False, 0, full_ttl)
                 continue
-            remaining_ms = min(max(1, deadline - log_time), ttl_ms) if deadline else full_ttl
+            remaining_ms = full_ttl
+            if deadline:
+                remaining_ms = min(max(1, deadline - log_time), ttl_ms)
             yield encode_lease(lease, ttl_ms, is_ending, is_private, owner, remaining_ms)
 
 

@@ -18,7 +18,7 @@ from kvorum_proto.user_files import expand_home
 
 CLUSTER = re.compile("[0-9a-f]{32}")
 RUN = re.compile(r"(?P<folder>(.*/)?[0-9a-f]{32})/run-(?P<start>[0-9]{1,12})/?")
-"""A location that selects a run: the segments between two times that the clock was set back."""
+"""A location that selects one run."""
 URL = re.compile(r"[A-Za-z][\w+]+:/")
 S3_URL = re.compile(r"s3://[A-Za-z0-9][\w.-]*(/[^@?#]*)?", re.ASCII)
 
@@ -92,7 +92,7 @@ def open_archives(location: str) -> list[Archive]:
 
 def archived_clusters(store: Store, names: Iterable[str]) -> list[str]:
     """Return the folders among `names` that hold the archive of a cluster."""
-    return [one for one in names if CLUSTER.fullmatch(one) and "segments" in store.names(one)]
+    return [name for name in names if CLUSTER.fullmatch(name) and "segments" in store.names(name)]
 
 
 def time_text(time_us: int) -> str:
@@ -137,10 +137,12 @@ class Index:
 
         Raise `NotCovered`, `Damaged`, or `InvalidArchive` if a run must be chosen.
         """
-        runs = [one for one in self._runs() if run in (None, one[0].run_start)]
+        runs = [(last, numbers) for last, numbers in self._runs() if run in (None, last.run_start)]
+        # Each run has at most one candidate: its first segment that ends at or after the time. If
+        # that segment also starts after the time, the run has a gap there.
         firsts = (self._first_reaching(time_us, numbers) for _, numbers in runs)
-        reached = [one for one in firsts if one is not None]
-        covering = [one for one in reached if one.since_us <= time_us]
+        reached = [header for header in firsts if header is not None]
+        covering = [header for header in reached if header.since_us <= time_us]
         if not covering and run is not None:
             raise NotCovered(f"{self.archive.location}/run-{run} lacks {time_text(time_us)}")
         if not covering:
@@ -148,15 +150,19 @@ class Index:
         found = covering[0]
         # The time may also have occurred in a gap of another run, or in a gap between two runs.
         may_recur = any(
-            self._gap_may_contain(time_us, one, is_later=one.number > found.number)
-            for one in reached
-            if one is not found
-        ) or any(
-            self._run_start_may_contain(time_us, last, following)
-            for (last, _), (following, _) in pairwise(runs)
+            self._gap_may_contain(time_us, header, is_later=header.number > found.number)
+            for header in reached
+            if header is not found
         )
+        if not may_recur:
+            may_recur = any(
+                self._run_start_may_contain(time_us, last, following)
+                for (last, _), (following, _) in pairwise(runs)
+            )
         if len(covering) > 1 or may_recur or (run is None and self._may_be_expired(time_us, found)):
-            choices = " or ".join(f"{self.archive.location}/run-{o.run_start}" for o in covering)
+            choices = " or ".join(
+                f"{self.archive.location}/run-{header.run_start}" for header in covering
+            )
             raise InvalidArchive(
                 f"{time_text(time_us)} is ambiguous, because a clock was set back; give {choices} "
                 "as the archive (every run except run-1 was saved after a clock was set back)"
@@ -165,7 +171,8 @@ class Index:
 
     def _runs(self) -> list[tuple[SegmentHeader, list[int]]]:
         """Return each run's last undamaged segment and its numbers, in the order of writing."""
-        numbers, runs = self.numbers, []
+        numbers = self.numbers
+        runs = []
         while last := self.archive.first_readable(reversed(numbers)):
             start = bisect_left(numbers, last.header.run_start)
             runs.append((last.header, numbers[start:]))
@@ -186,11 +193,13 @@ class Index:
         """
         if _gap_shows(following, time_us):
             return True
+        # `_run_start_may_contain` checks the gap between two runs.
         if is_later and following.number == following.run_start:
             return False
         # After a disk snapshot, not even the log time shows for how long the gap has lasted.
         if not is_later and not following.previous and not following.is_gap_measured:
             return True
+        # A damaged or expired predecessor may have had the time.
         before = self.archive.first_readable([following.number - 1])
         return before is None or before.header.base.first_segment < self.newest.oldest_segment
 
@@ -235,9 +244,12 @@ def _gap_shows(header: SegmentHeader, time_us: int) -> bool:
 
 def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
     """Return the segment for `time_us`, or the latest. `location` must select one cluster."""
-    folder, run = (location, None) if time_us is None else _split_run(location)
+    if time_us is None:
+        index = Index(only_archive(location))
+        return index, index.latest()
+    folder, run = _split_run(location)
     index = Index(only_archive(folder))
-    return index, index.latest() if time_us is None else index.at(time_us, run)
+    return index, index.at(time_us, run)
 
 
 def only_archive(location: str) -> Archive:

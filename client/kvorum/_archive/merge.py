@@ -9,7 +9,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import BinaryIO
 
-from kvorum._archive.changes import Changes, Record
+from kvorum._archive.changes import Record, SelectedChanges
 from kvorum._archive.errors import ArchiveIOError
 from kvorum._archive.leases import Leases, Origin
 from kvorum._archive.objects import Archive, Show, show_nothing
@@ -60,18 +60,20 @@ class Merge:
                 file.truncate(file.seek(0))
 
     def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:
+        # At the end of the segment, the revisions up to `start` are known to precede the time, so
+        # they count even if a wrong clock has dated them later.
         is_end = self.time_us == self.target.time_us
         bounds = [
             SegmentGroup(
-                floor=one.start if is_end else one.floor,
-                start=one.start,
-                cut=one.cut,
-                through=one.through,
+                floor=stored.start if is_end else stored.floor,
+                start=stored.start,
+                cut=stored.cut,
+                through=stored.through,
             )
-            for one in self.target.groups
+            for stored in self.target.groups
         ]
         with (
-            closing(Changes(bounds, self.time_us, self.scratch)) as changes,
+            closing(SelectedChanges(bounds, self.time_us, self.scratch)) as changes,
             tempfile.TemporaryFile(dir=self.scratch) as spool,
         ):
             catalogs = self._collect(base, changes)
@@ -92,7 +94,7 @@ class Merge:
             self._write_groups(writer, groups, changes.leases, spool)
         writer.finish()
 
-    def _collect(self, base: ArchiveBase, changes: Changes) -> list[SegmentHeader]:
+    def _collect(self, base: ArchiveBase, changes: SelectedChanges) -> list[SegmentHeader]:
         """Fill `changes`, and return the last two headers with a catalog.
 
         The first changes may be in the base already. Applying them again has no effect.
@@ -109,36 +111,39 @@ class Merge:
         changes.finish()
         return catalogs
 
-    def _log_times(self, changes: Changes) -> dict[int, int]:
+    def _log_times(self, changes: SelectedChanges) -> dict[int, int]:
         """Return a lower bound of each partition's log time at `time_us`."""
         # A restart or a disk snapshot sets the log time back to that of the last entry. New leases
         # count from there, so an earlier reading must not override or exceed a later one.
         reached = self._previous_log_times() | changes.log_times
         log_times = {}
         for group, end in enumerate(self.target.groups, 1):
-            log_time = min(reached.get(group, 0), changes.next_log_times.get(group, end.log_time))
-            log_times[group] = min(
-                max(log_time, changes.later_log_times.get(group, 0)), end.log_time
-            )
+            next_log_time = changes.next_log_times.get(group, end.log_time)
+            from_before = min(reached.get(group, 0), next_log_time)
+            from_after = changes.later_log_times.get(group, 0)
+            log_times[group] = min(max(from_before, from_after), end.log_time)
         return log_times
 
     def _previous_log_times(self) -> dict[int, int]:
         """Return the log times of the segment that `target` continues, if that is readable."""
-        numbers = [self.target.number - 1] if self.target.previous else []
-        segment = self.archive.first_readable(numbers)
-        groups = segment.header.groups if segment else []
-        return {group: one.log_time for group, one in enumerate(groups, 1)}
+        if not self.target.previous:
+            return {}
+        segment = self.archive.first_readable([self.target.number - 1])
+        if segment is None:
+            return {}
+        return {group: bounds.log_time for group, bounds in enumerate(segment.header.groups, 1)}
 
     def _header(self, header: BackupHeader, catalogs: Sequence[SegmentHeader]) -> BackupHeader:
         header.created_ms = self.time_us // 1000
-        for one in catalogs:
-            header.level = max(header.level, one.catalog.level)
-            header.settings.update(one.catalog.settings)
-            # Changes of users are not dated, and a later mistake must not be restored.
-            if one.number < self.target.number or self.time_us == one.time_us:
+        for segment in catalogs:
+            header.level = max(header.level, segment.catalog.level)
+            header.settings.update(segment.catalog.settings)
+            # Changes of users are not dated. Those in the target segment may be later than the
+            # time, and may be the very mistake to undo, so they count only at the segment's end.
+            if segment.number < self.target.number or self.time_us == segment.time_us:
                 header.ClearField("users")
-                if one.catalog.HasField("users"):
-                    header.users.CopyFrom(one.catalog.users)
+                if segment.catalog.HasField("users"):
+                    header.users.CopyFrom(segment.catalog.users)
         return header
 
     def _position(self, saved: BackupGroup, log_times: dict[int, int]) -> BackupGroup:
@@ -147,7 +152,8 @@ class Merge:
         # TTLs and delayed jobs depend on the log time, which stops while the cluster is down. The
         # base is not a lower bound, because it may have been saved after `time_us`.
         earliest = log_times[saved.group]
-        saved.log_time = max(earliest, end.log_time - (self.target.time_us - self.time_us) // 1000)
+        ms_until_end = (self.target.time_us - self.time_us) // 1000
+        saved.log_time = max(earliest, end.log_time - ms_until_end)
         saved.index += max(0, end.through - saved.revision)
         saved.revision = end.through
         return saved
@@ -186,8 +192,10 @@ def replayed_items(
     archive: Archive, last: SegmentHeader, revisions: Sequence[int]
 ) -> Iterator[bytes]:
     """Yield the encoded items at exactly `revisions`, from the base of `last` and its segments."""
-    bounds = [SegmentGroup(floor=one, cut=one, through=one) for one in revisions]
-    with scratch_errors(None), closing(Changes(bounds, 0, None)) as changes:
+    bounds = [
+        SegmentGroup(floor=revision, cut=revision, through=revision) for revision in revisions
+    ]
+    with scratch_errors(None), closing(SelectedChanges(bounds, 0, None)) as changes:
         Merge(archive, last, last.time_us)._collect(last.base, changes)
         with archive.base(last.base) as reader:
             for _, records in _groups(reader, changes, last.base, show_nothing):
@@ -200,12 +208,12 @@ def scratch_errors(scratch: Path | None) -> Iterator[None]:
     try:
         yield
     except (OSError, sqlite3.OperationalError) as error:
-        places = " and ".join(str(one) for one in (scratch, tempfile.gettempdir()) if one)
+        places = " and ".join(str(place) for place in (scratch, tempfile.gettempdir()) if place)
         raise ArchiveIOError(f"{error}; check the free space in {places}, or set TMPDIR") from None
 
 
 def _groups(
-    reader: BackupReader, changes: Changes, base: ArchiveBase, show: Show
+    reader: BackupReader, changes: SelectedChanges, base: ArchiveBase, show: Show
 ) -> Iterator[tuple[BackupGroup, Iterator[Record]]]:
     """Yield each group of a base, with its records after `changes`."""
 
@@ -220,14 +228,17 @@ def _groups(
                     yield item.key, item.lease, encode_item(*item)
             show("full backup", reader.offset, base.file.size_bytes)
 
+    # The last of the reader's `counts` belongs to the group of the block that it has just read.
     for group, blocks in groupby(reader.blocks(), lambda _: reader.counts[-1].group):
         saved = next(blocks)
         assert isinstance(saved, BackupGroup), "the reader checks the order"
         old = records(group, saved.log_time, blocks)  # noqa: B031 - consumed in order
-        yield saved, (one for one in _overlay(old, changes.records(group)) if one[2])
+        merged = _overlay(old, changes.records(group))
+        yield saved, ((key, lease, item) for key, lease, item in merged if item)
 
 
 def _overlay(old: Iterator[Record], new: Iterator[Record]) -> Iterator[Record]:
+    """Merge two sequences in key order. For a key that is in both, yield the `new` record."""
     pending = next(old, None)
     for record in new:
         while pending is not None and pending[0] <= record[0]:
@@ -241,12 +252,14 @@ def _overlay(old: Iterator[Record], new: Iterator[Record]) -> Iterator[Record]:
 
 
 def _blocks(records: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    count, payload = 0, bytearray()
+    count = 0
+    payload = bytearray()
     for record in records:
         count += 1
         payload += record
         if len(payload) >= BLOCK_BYTES:
             yield count, bytes(payload)
-            count, payload = 0, bytearray()
+            count = 0
+            payload = bytearray()
     if count:
         yield count, bytes(payload)

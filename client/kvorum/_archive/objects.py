@@ -27,7 +27,7 @@ def show_nothing(_activity: str, _done: int, _total: int | None) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Segment:
+class ArchiveSegment:
     """A verified segment. `size_bytes` includes its body, but `pages` does not."""
 
     header: SegmentHeader
@@ -45,7 +45,6 @@ class Archive:
         self.location = f"{store.location}/{cluster}"
 
     def exists(self, name: str) -> bool:
-        """Return whether the object `name` exists."""
         return self.store.exists(f"{self.cluster}/{name}")
 
     def numbers(self) -> list[int]:
@@ -54,7 +53,7 @@ class Archive:
         return sorted(int(name[:-4]) for name in names if re.fullmatch(r"[0-9]{12}\.kvs", name))
 
     def add_segment(self, number: int, file: BinaryIO) -> bool:
-        """Store a segment. Return False if another follower was first."""
+        """Store a segment. Return False if another archiver was first."""
         return self.store.create(f"{self.cluster}/{segment_name(number)}", file)
 
     def add(self, folder: str, number: int, file: BinaryIO, checksum: bytes) -> ArchiveObject:
@@ -66,7 +65,6 @@ class Archive:
         return added
 
     def delete(self, name: str) -> None:
-        """Delete the object `name`."""
         self.store.delete(f"{self.cluster}/{name}")
 
     def delete_before(self, oldest: int, numbers: Iterable[int]) -> int:
@@ -81,28 +79,31 @@ class Archive:
             self.delete(name)
         return len(names)
 
-    def segment(self, number: int) -> Segment:
+    def segment(self, number: int) -> ArchiveSegment:
         """Read a segment, without its body."""
         with self._open(segment_name(number)) as (file, name):
             reader = SegmentReader(file, name)
-            header, pages = reader.header, list(reader.pages())
+            pages = list(reader.pages())
+        header = reader.header
         if (header.cluster_id.hex(), header.number) != (self.cluster, number):
             raise Damaged(
                 f"{name} is misnamed: it is segment {header.number} of the cluster "
                 f"{header.cluster_id.hex()}"
             )
-        return Segment(header, reader.checksum, reader.offset + header.body.size_bytes, pages)
+        return ArchiveSegment(
+            header, reader.checksum, reader.offset + header.body.size_bytes, pages
+        )
 
-    def first_readable(self, numbers: Iterable[int]) -> Segment | None:
+    def first_readable(self, numbers: Iterable[int]) -> ArchiveSegment | None:
         """Return the first undamaged segment among `numbers`."""
         for number in numbers:
             with suppress(Damaged):
                 return self.segment(number)
         return None
 
-    def read_ahead(self, numbers: Iterable[int]) -> Iterator[Future[Segment]]:
+    def read_ahead(self, numbers: Iterable[int]) -> Iterator[Future[ArchiveSegment]]:
         """Yield the segments in order, and read the following ones meanwhile."""
-        reads: deque[Future[Segment]] = deque()
+        reads: deque[Future[ArchiveSegment]] = deque()
         with ThreadPoolExecutor(READ_AHEAD) as pool:
             for number in numbers:
                 reads.append(pool.submit(self.segment, number))
@@ -110,39 +111,43 @@ class Archive:
                     yield reads.popleft()
             yield from reads
 
-    def chain(self, first: int, last: int) -> Iterator[Segment]:
+    def chain(self, first: int, last: int) -> Iterator[ArchiveSegment]:
         """Yield the segments from `first` to `last`, which must continue each other."""
         previous = None
         for read in self.read_ahead(range(first, last + 1)):
+            segment = read.result()
             if previous is not None:
-                self.check_link(previous, read.result())
-            yield (previous := read.result())
+                self.check_link(previous, segment)
+            yield segment
+            previous = segment
 
-    def check_link(self, previous: Segment, segment: Segment) -> None:
+    def check_link(self, previous: ArchiveSegment, segment: ArchiveSegment) -> None:
         """Verify that `segment` continues `previous`."""
         if segment.header.previous != previous.checksum:
             name = f"{self.location}/{segment_name(segment.header.number)}"
             raise Damaged(f"{name} does not continue the preceding segment; two archives are mixed")
 
-    def pages(self, segment: Segment) -> Iterator[tuple[int, ChangePage]]:
+    def pages(self, segment: ArchiveSegment) -> Iterator[tuple[int, ChangePage]]:
         """Yield the changes of `segment` by partition, and verify that no revision is missing."""
         groups = dict(enumerate(segment.header.groups, 1))
         counts = dict.fromkeys(groups, 0)
-        last = {group: one.after for group, one in groups.items()}
+        last = {group: bounds.after for group, bounds in groups.items()}
         for group, payload in self._payloads(segment):
             page = ChangePage.FromString(payload)
+            # A revision can span pages, so the last one of the previous page is not counted again.
             revisions = {last[group], *(change.item.mod_revision for change in page.changes)}
             counts[group] += len(revisions) - 1
             last[group] = max(revisions)
             yield group, page
-        for group, one in groups.items():
-            if (last[group], counts[group]) != (one.through, one.through - one.after):
+        for group, bounds in groups.items():
+            if (last[group], counts[group]) != (bounds.through, bounds.through - bounds.after):
                 name = f"{self.location}/{segment_name(segment.header.number)}"
                 raise Damaged(f"{name} lacks revisions of partition {group}")
 
-    def _payloads(self, segment: Segment) -> Iterator[tuple[int, bytes]]:
+    def _payloads(self, segment: ArchiveSegment) -> Iterator[tuple[int, bytes]]:
         yield from segment.pages
-        if (body := segment.header.body).name:
+        body = segment.header.body
+        if body.name:
             with self._open(body.name) as (file, name):
                 reader = SegmentReader(file, name)
                 yield from reader.pages()
@@ -189,7 +194,7 @@ class Archive:
 
 def revision_max(header: SegmentHeader) -> int:
     """Return the highest revision in the segment `header` and all earlier ones."""
-    return max([header.earlier_revision_max, *(one.through for one in header.groups)])
+    return max([header.earlier_revision_max, *(bounds.through for bounds in header.groups)])
 
 
 def segment_name(number: int) -> str:

@@ -1,4 +1,4 @@
-"""Send a follower's progress and findings to the cluster, for `doctor` and the metrics."""
+"""Send an archiver's progress and findings to the cluster, for `doctor` and the metrics."""
 
 import os
 import time
@@ -43,7 +43,7 @@ class Reporter:
     async def is_known(self) -> bool:
         """Return whether the cluster has a report of this location. It has none below level 8."""
         archives = await self._feed.reported_archives()
-        return any(one.location == self._location for one in archives)
+        return any(archive.location == self._location for archive in archives)
 
     def add_gap(self, start_us: int, end_us: int) -> None:
         """Include a gap in the next report."""
@@ -65,6 +65,6 @@ class Reporter:
         )
         report.MergeFromString(findings)
         await self._feed.record(report)
-        # The follower's other task may have added a finding meanwhile.
+        # The archiver's other task may have added a finding meanwhile.
         if self._findings.SerializeToString() == findings:
             self._findings.Clear()

@@ -24,6 +24,7 @@ PART_BYTES = 8 << 20
 PARTS_MAX = 9000
 """S3 accepts 10,000 parts."""
 
+PORT_MAX = 65_535
 VARIABLES = (
     (
         "AWS_ENDPOINT(_URL(_S3)?)?",
@@ -70,13 +71,13 @@ class S3Store:
     def names(self, folder: str) -> list[str]:
         with self._errors():
             found = self._request(lambda s3: s3.list_with_delimiter(folder or None))
-        paths = [*found["common_prefixes"], *(one["path"] for one in found["objects"])]
+        paths = [*found["common_prefixes"], *(entry["path"] for entry in found["objects"])]
         return [path.rpartition("/")[2] for path in paths]
 
     def objects(self, folder: str) -> list[str]:
         def list_all(s3: obstore.store.S3Store) -> list[str]:
             pages = s3.list(folder, chunk_size=1000)
-            return [one["path"].removeprefix(f"{folder}/") for page in pages for one in page]
+            return [entry["path"].removeprefix(f"{folder}/") for page in pages for entry in page]
 
         with self._errors():
             return self._request(list_all)
@@ -131,11 +132,13 @@ class S3Store:
 
 
 def _check_variables() -> None:
-    for (names, values, expected), name in product(VARIABLES, os.environ):
-        if re.fullmatch(names, name):
-            found = re.fullmatch(values, os.environ[name], re.ASCII)
-            if not found or int(found.groupdict().get("port") or 0) >= 1 << 16:
-                raise InvalidArchive(f"{name} must be {expected}")  # the value may be secret
+    for (name_pattern, value_pattern, expected), name in product(VARIABLES, os.environ):
+        if not re.fullmatch(name_pattern, name):
+            continue
+        found = re.fullmatch(value_pattern, os.environ[name], re.ASCII)
+        port = found.groupdict().get("port") if found else None
+        if not found or (port and int(port) > PORT_MAX):
+            raise InvalidArchive(f"{name} must be {expected}")  # the value may be secret
 
 
 def reason_of(message: str) -> str:
@@ -145,13 +148,15 @@ def reason_of(message: str) -> str:
     'the store responded with InvalidAccessKeyId; check the bucket and the AWS_* variables'
     """
     remedy = "check the bucket and the AWS_* variables"
+    # Prefer the code in the response body. The HTTP status matches only if no such code follows.
     if code := re.search(r"<Code>(\w+)</Code>|status code: (\d+[ \w]*)(?!(?s:.*)<Code>)", message):
         return f"the store responded with {code[1] or code[2]}; {remedy}"
     line = message.partition("\n")[0]
     cause = re.search(r'message: "([^"]+)"|(InvalidCertificate|TimedOut|dns error)', message)
     if url := re.search(r"(https?://)(?:\S*@)?([^/?\s]+)", line):
         line = f"a request to {url[1]}{url[2]} failed"
-        line += f" ({cause[1] or cause[2]})" if cause else ""
+        if cause:
+            line += f" ({cause[1] or cause[2]})"
     for name, value in os.environ.items():
         if value and re.fullmatch("AWS_.*(KEY|KEY_ID|TOKEN|BASE64)", name):
             line = line.replace(value, f"${name}")
@@ -159,6 +164,8 @@ def reason_of(message: str) -> str:
 
 
 class _Ranges(io.RawIOBase):
+    """A file of `size` bytes, each read of which requests one range of an object."""
+
     def __init__(self, read: Callable[[int, int], memoryview], size: int) -> None:
         self._read = read
         self._size = size

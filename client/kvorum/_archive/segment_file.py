@@ -44,7 +44,8 @@ class SegmentReader(BlockReader):
             raise self._corrupt(0, "it is not a segment")
         # The first digest covers the preamble, so corruption is not taken for a newer format.
         _, _, payload = self._read_block()
-        if (found := PREAMBLE.unpack(preamble)[1]) > FORMAT:
+        found = PREAMBLE.unpack(preamble)[1]
+        if found > FORMAT:
             raise ArchiveError(f"{name} has archive format {found}; upgrade kvorum")
         self.header = self._parsed(SegmentHeader, payload, PREAMBLE.size)
         self.checksum = b""
@@ -52,8 +53,10 @@ class SegmentReader(BlockReader):
 
     def pages(self) -> Iterator[tuple[int, bytes]]:
         """Yield each encoded page with its partition."""
-        while (block := self._read_block())[0] == BlockKind.CHANGES:
-            yield block[1:]
-        if block[0] != BlockKind.TRAILER or self._file.read(1):
+        kind, group, payload = self._read_block()
+        while kind == BlockKind.CHANGES:
+            yield group, payload
+            kind, group, payload = self._read_block()
+        if kind != BlockKind.TRAILER or self._file.read(1):
             raise self._corrupt(self.offset, "the segment does not end with its trailer")
         self.checksum = self._digest

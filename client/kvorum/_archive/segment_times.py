@@ -18,7 +18,7 @@ Period = tuple[int, int]
 
 
 class SegmentTimes:
-    """The times in the segment `header`, which follows `last`. See `elapsed_us` for `earlier`."""
+    """The times in the segment `header`, which follows `last`. See `clocks` for `earlier`."""
 
     def __init__(
         self, last: SegmentHeader, header: SegmentHeader, cut: Cut, earlier: Cut | None
@@ -61,6 +61,12 @@ class SegmentTimes:
 
 
 class _PartitionTimes:
+    """Follows the readings of one partition from the previous cut to the current one.
+
+    The clock and the log time normally advance together. Where they do not, the clock may have been
+    set, which ends one period of the times that it has shown and starts another.
+    """
+
     def __init__(
         self, last: SegmentHeader, header: SegmentHeader, index: int, cut: Cut, earlier: Cut | None
     ) -> None:
@@ -74,6 +80,7 @@ class _PartitionTimes:
         """The time that the log time has not counted. It may lie between any two readings."""
         self._latest_us = header.since_us
         self._origin_us = self._start.log_origin_us
+        """The highest origin so far. See `clocks` for the term."""
         self._reading = last.time_us, self._start.log_time
         self._period_start_us = last.time_us
         self._periods: list[Period] = []
@@ -85,21 +92,25 @@ class _PartitionTimes:
         if self._is_reading(change):
             self._check_origin(change)
             if step := self._step_to(change.time_us, change.log_time):
-                self._periods.append((self._period_start_us, step[0]))
-                self._period_start_us = step[1]
+                before_us, after_us = step
+                self._periods.append((self._period_start_us, before_us))
+                self._period_start_us = after_us
             self._reading = change.time_us, change.log_time
 
     def periods(self) -> list[Period]:
         """Return the times that the clock may have shown between the two cuts."""
         if step := self._step_to(self._end_us, self._end.log_time):
-            return [*self._periods, (self._period_start_us, step[0]), (step[1], self._end_us)]
+            before_us, after_us = step
+            return [*self._periods, (self._period_start_us, before_us), (after_us, self._end_us)]
         return [*self._periods, (self._period_start_us, self._end_us)]
 
     def _check_order(self, change: HistoryEvent) -> None:
         is_early = change.time_us < self._latest_us - self._change_tolerance_us
+        # Only the revisions up to `start` are known to precede the end of the segment.
         is_before_end = change.item.mod_revision <= self._end.start
         is_late = is_before_end and change.time_us > self._end_us + self._change_tolerance_us
-        self.is_misdated |= is_early or is_late
+        if is_early or is_late:
+            self.is_misdated = True
         self._latest_us = max(self._latest_us, change.time_us)
 
     def _is_reading(self, change: HistoryEvent) -> bool:
@@ -113,6 +124,7 @@ class _PartitionTimes:
     def _check_origin(self, change: HistoryEvent) -> None:
         origin_us = _origin_us(change)
         self._origin_us = max(self._origin_us, origin_us)
+        # The origin must not decrease, neither up to this change nor from it to the end.
         if self._origin_us > min(origin_us, self._end.log_origin_us) + self._tolerance_us:
             self.was_set_back = True
 
@@ -124,6 +136,8 @@ class _PartitionTimes:
         counted_us = (log_time - previous_log_time) * 1000
         if abs(time_us - previous_us - counted_us) <= self._tolerance_us:
             return None
+        # The clock may have been set at any moment between the readings, so it may have run for
+        # the whole duration either before or after that.
         duration_us = max(0, counted_us + self._paused_us)
         return previous_us + duration_us, time_us - duration_us
 

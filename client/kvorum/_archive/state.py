@@ -40,10 +40,12 @@ def archived_state(
     """Yield the state at `to`, or the latest, in a temporary file in `scratch`."""
     time_us = None if to is None else to_microseconds(to)
     index, target = locate(location, time_us)
-    time_us = time_us or target.time_us
+    if not time_us:
+        time_us = target.time_us
     archive = index.archive
     with ExitStack() as kept:
-        # After a failed write, closing the file fails too.
+        # After a failed write, closing the file fails too, so that must happen in `scratch_errors`.
+        # After a successful write, `kept` takes over the file for the caller's block.
         with scratch_errors(scratch), ExitStack() as stack:
             file = stack.enter_context(tempfile.TemporaryFile(dir=scratch))
             Merge(archive, target, time_us, scratch, show).write(file, warn)

@@ -65,7 +65,7 @@ class Store(Protocol):
 
 
 class DirectoryStore:
-    """A `Store` on a file system with hard links."""
+    """A `Store` on a file system with hard links. Unlike a rename, a link never overwrites."""
 
     def __init__(self, root: Path, *, create: bool = False) -> None:
         self.location = str(root)
@@ -76,7 +76,7 @@ class DirectoryStore:
 
     def names(self, folder: str) -> list[str]:
         with self._errors():
-            self._root.stat()
+            self._root.stat()  # an unmounted disk must not look like an empty folder
             with suppress(FileNotFoundError):
                 return os.listdir(self._root / folder)
         return []
@@ -95,7 +95,7 @@ class DirectoryStore:
             try:
                 return (self._root / name).open("rb")
             except FileNotFoundError:
-                self._root.stat()
+                self._root.stat()  # as in `exists`
                 raise Damaged(f"{self.location}/{name} is missing") from None
 
     def create(self, name: str, file: BinaryIO) -> bool:

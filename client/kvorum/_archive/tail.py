@@ -1,4 +1,4 @@
-"""The end of an archive, to which a follower appends."""
+"""The end of an archive, to which an archiver appends."""
 
 import io
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ from kvorum._archive.clocks import (
     was_clock_set,
     was_clock_set_back,
 )
-from kvorum._archive.objects import Archive, Segment, revision_max, segment_name
+from kvorum._archive.objects import Archive, ArchiveSegment, revision_max, segment_name
 from kvorum._archive.segment_file import SegmentWriter
 from kvorum._archive.segment_times import SegmentTimes
 from kvorum._archive.store import EXCLUSIVE_BYTES_MAX
@@ -34,7 +34,8 @@ class NewBase:
 
     def precedes(self, header: SegmentHeader) -> bool:
         """Return whether all writes in the base precede the time of `header`."""
-        return all(r <= one.start for r, one in zip(self.revisions, header.groups, strict=True))
+        pairs = zip(self.revisions, header.groups, strict=True)
+        return all(revision <= bounds.start for revision, bounds in pairs)
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +46,7 @@ class Tail:
     """
 
     number: int
-    last: Segment
+    last: ArchiveSegment
     problem: str = ""
     is_damaged: bool = False
     """Whether the `problem` is a missing or corrupt object."""
@@ -54,60 +55,68 @@ class Tail:
     def read(cls, archive: Archive, numbers: list[int] | None = None) -> "Tail":
         """Find the tail among the segments `numbers`, or list the archive."""
         numbers = numbers or archive.numbers()
-        number, last = max(numbers, default=0) + 1, archive.first_readable(reversed(numbers))
+        number = max(numbers, default=0) + 1
+        last = archive.first_readable(reversed(numbers))
         if last is None:
-            none = Segment(SegmentHeader(oldest_segment=1), b"", 0, [])
+            none = ArchiveSegment(SegmentHeader(oldest_segment=1), b"", 0, [])
             if numbers:
                 return cls(number, none).damaged(f"all segments of {archive.location} are corrupt")
             return cls(number, none, f"{archive.location} has no backup yet")
-        base, intact = last.header.base, {one for one in numbers if one <= last.header.number}
-        lost = next(
-            (segment_name(n) for n in range(base.first_segment, number) if n not in intact), ""
-        )
-        lost = lost if archive.exists(base.file.name) else base.file.name
         tail = cls(number, last)
-        return tail.damaged(f"{archive.location}/{lost} is missing or corrupt") if lost else tail
+        if lost := _lost_object(archive, last.header, numbers):
+            return tail.damaged(f"{archive.location}/{lost} is missing or corrupt")
+        return tail
 
     def damaged(self, damage: str) -> "Tail":
         """Return this tail with the problem `damage`."""
         return Tail(self.number, self.last, damage, is_damaged=True)
 
     def refreshed(self, archive: Archive) -> "Tail":
-        """Return the current tail. Another follower may have appended, or a user deleted."""
+        """Return the current tail. Another archiver may have appended, or a user deleted."""
         tail = self
         while archive.exists(segment_name(tail.number)):
             if (segment := archive.first_readable([tail.number])) is None:
                 return Tail.read(archive)
             tail = Tail(tail.number + 1, segment)
-        needed = segment_name(tail.number - 1), tail.last.header.base.file.name
-        return tail if all(name and archive.exists(name) for name in needed) else Tail.read(archive)
+        last_name = segment_name(tail.number - 1)
+        base_name = tail.last.header.base.file.name  # empty in a new archive
+        if archive.exists(last_name) and base_name and archive.exists(base_name):
+            return tail
+        return Tail.read(archive)
 
     def is_intact(self, archive: Archive) -> bool:
-        """Return whether `last` is still stored. Another follower reuses a lost number."""
+        """Return whether `last` is still stored. Another archiver reuses a lost number."""
         stored = archive.first_readable([self.last.header.number])
         return stored is not None and stored.checksum == self.last.checksum
 
     def ends(self, archive: Archive) -> Sequence[SegmentGroup]:
         """Return the last archived revision of each partition, with its digest if it is known."""
         last = self.last.header
-        if all(one.HasField("change_digest") for one in last.groups):
+        if all(bounds.HasField("change_digest") for bounds in last.groups):
             return last.groups
         # Release 0.5 stored no digests, so they are computed from the changes since the base.
-        ends = [SegmentGroup(through=one.through) for one in last.groups]
+        ends = [SegmentGroup(through=bounds.through) for bounds in last.groups]
         for read in archive.read_ahead(range(last.number, last.base.first_segment - 1, -1)):
             for group, page in archive.pages(read.result()):
                 end = ends[group - 1]
                 for change in page.changes:
                     if change.item.mod_revision == end.through and not end.change_digest:
                         end.change_digest = digest_of(change)
-            if all(one.change_digest for one in ends):
+            if all(end.change_digest for end in ends):
                 break
         return ends
 
     def next_header(
         self, cut: Cut, new: NewBase | None, oldest: int, earlier: Cut | None = None
     ) -> SegmentHeader:
-        """Return the header of the segment up to `cut`. See `elapsed_us` for `earlier`."""
+        """Return the header of the segment up to `cut`. See `clocks` for `earlier`.
+
+        The header decides what is restorable: the times from `since_us` to `time_us`. It therefore
+        continues the previous segment's times only if no change is missing and no clock was set.
+        Otherwise both times are equal, so that only the state at the cut can be restored.
+
+        `new` becomes the base if it is usable, and `oldest` is the first segment to retain.
+        """
         last = self.last.header
         header = SegmentHeader(number=self.number, groups=cut.groups)
         self._set_times(header, cut, earlier)
@@ -134,6 +143,7 @@ class Tail:
             return
         header.run_start = last.run_start
         header.previous_run_end_us = last.previous_run_end_us
+        # The clocks may go back within their tolerance, but the times of a run must increase.
         header.time_us = max(cut.time_us, last.time_us + 1)
         if self.problem or was_clock_set(last, cut, earlier):
             # The changes since `last` or their times are unknown, which leaves a gap.
@@ -146,24 +156,27 @@ class Tail:
         header.earlier_revision_max = revision_max(last)
         if self.problem:
             # Without `previous`, a restore never combines this segment with earlier ones.
-            assert new is not None, "the follower saves a base first"
+            assert new is not None, "the archiver saves a base first"
             for group, revision in zip(header.groups, new.revisions, strict=True):
                 group.after = group.floor = revision
         else:
             header.previous = self.last.checksum
             for group, before in zip(header.groups, last.groups, strict=True):
-                group.after, group.floor = before.through, before.start
+                group.after = before.through
+                group.floor = before.start
                 if group.through == before.through:
-                    # Only `start` is read before the log time.
-                    reached = before if before.start == before.through else group
-                    group.idle_since = before.idle_since or reached.log_time
+                    group.idle_since = _idle_since(before, group)
+
+    def accepts(self, new: NewBase) -> bool:
+        """Return whether `new` is later than the current base, and belongs to this archive."""
+        # Another archiver may have added a later base, or the archive may have been replaced.
+        return self.last.header.base.first_segment < new.base.first_segment <= self.number
 
     def _set_base(self, header: SegmentHeader, new: NewBase | None) -> None:
         last = self.last.header
-        # Another follower may have added a later base, or the archive may have been replaced.
-        is_newer = new and last.base.first_segment < new.base.first_segment <= self.number
         # A restore cannot remove writes from a base, so they must precede the segment's times.
-        if new and is_newer and (self.problem or new.precedes(last)):
+        # After a problem they do, because the segment restores only its cut, which is later.
+        if new and self.accepts(new) and (self.problem or new.precedes(last)):
             header.base.CopyFrom(new.base)
         else:
             header.base.CopyFrom(last.base)
@@ -172,7 +185,7 @@ class Tail:
     def needs(self, header: SegmentHeader) -> bool:
         """Return whether the next segment, `header`, adds enough to be stored."""
         last = self.last.header
-        has_changes = any(one.floor < one.through for one in header.groups)
+        has_changes = any(bounds.floor < bounds.through for bounds in header.groups)
         has_metadata = (
             header.HasField("catalog")
             or header.oldest_segment > last.oldest_segment
@@ -183,13 +196,37 @@ class Tail:
         return has_changes or has_metadata or follows_gap or is_due
 
 
+def _lost_object(archive: Archive, last: SegmentHeader, numbers: list[int]) -> str:
+    """Return the first missing or corrupt object since the base of `last`, or "".
+
+    `last` is the last readable one of the segments `numbers`, so all later ones are corrupt.
+    """
+    if not archive.exists(last.base.file.name):
+        return last.base.file.name
+    stored = set(numbers)
+    for number in range(last.base.first_segment, max(numbers) + 1):
+        if number not in stored or number > last.number:
+            return segment_name(number)
+    return ""
+
+
+def _idle_since(before: SegmentGroup, now: SegmentGroup) -> int:
+    """Return a log time by which a partition without new changes had reached its last revision."""
+    if before.idle_since:
+        return before.idle_since
+    # Only `start` is read before the log time, so a higher `through` may have been reached later.
+    return before.log_time if before.start == before.through else now.log_time
+
+
 def append(archive: Archive, header: SegmentHeader, file: BinaryIO, checksum: bytes) -> Tail | None:
-    """Store the segment in `file`. Return the new tail, or None if another follower was first."""
+    """Store the segment in `file`. Return the new tail, or None if another archiver was first."""
     size_bytes = file.tell()
     if size_bytes > EXCLUSIVE_BYTES_MAX:
+        # The upload would not be conditional, so it gets a unique name. A small segment that refers
+        # to it then competes for the number.
         header.body.CopyFrom(archive.add("bodies", header.number, file, checksum))
         file = io.BytesIO()
         checksum = SegmentWriter(file, header).finish()
     if not archive.add_segment(header.number, file):
         return None
-    return Tail(header.number + 1, Segment(header, checksum, size_bytes, []))
+    return Tail(header.number + 1, ArchiveSegment(header, checksum, size_bytes, []))

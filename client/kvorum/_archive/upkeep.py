@@ -1,4 +1,4 @@
-"""The follower's checks of a store, a new base and the objects that may expire."""
+"""The archiver's checks of a store, a new base and the objects that may expire."""
 
 import hashlib
 import io
@@ -39,8 +39,9 @@ def check_store(store: Store) -> None:
 
 def is_base_due(last: SegmentHeader, now_us: int, keep_us: int) -> bool:
     """Return whether the base of the segment `last` should be replaced."""
-    is_idle = list(last.base.revisions) == [one.through for one in last.groups]
-    is_old = abs(now_us - last.base.time_us) >= min(IDLE_BASE_US if is_idle else DAY_US, keep_us)
+    is_idle = list(last.base.revisions) == [bounds.through for bounds in last.groups]
+    age_us_max = min(IDLE_BASE_US if is_idle else DAY_US, keep_us)
+    is_old = abs(now_us - last.base.time_us) >= age_us_max  # the clock may have been set back
     return is_old or last.bytes_since_base > max(last.base.file.size_bytes, OUTGROWN_BYTES_MIN)
 
 
@@ -51,8 +52,10 @@ def inherited_keep_us(archive: Archive, last: SegmentHeader) -> int:
     # Release 0.5 did not record the retention. With the default, its archives reach back up to two
     # days further, because segments expire together with their daily base.
     first = archive.first_readable(Index(archive).numbers)
-    days = (last.time_us - first.header.time_us) // DAY_US if first else 0
-    return days * DAY_US if days * DAY_US >= DEFAULT_KEEP_US + 2 * DAY_US else DEFAULT_KEEP_US
+    if first is None:
+        return DEFAULT_KEEP_US
+    whole_days_us = (last.time_us - first.header.time_us) // DAY_US * DAY_US
+    return whole_days_us if whole_days_us >= DEFAULT_KEEP_US + 2 * DAY_US else DEFAULT_KEEP_US
 
 
 def replay_problem(
@@ -60,7 +63,7 @@ def replay_problem(
 ) -> str:
     """Return why the archive up to `last` does not reproduce the new `base`, or "" if it does."""
     with archive.base(base) as reader:
-        saved = _digest(one.payload for one in reader.blocks() if isinstance(one, ItemsBlock))
+        saved = _digest(block.payload for block in reader.blocks() if isinstance(block, ItemsBlock))
     try:
         if _digest(replayed_items(archive, last, revisions)) == saved:
             return ""
@@ -91,5 +94,5 @@ def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = No
         kept = before.header if before else None
     if kept is None or kept.base.first_segment <= index.newest.oldest_segment:
         return index.newest.oldest_segment
-    archive.verify_chain(kept)
+    archive.verify_chain(kept)  # if it is damaged, a restore needs the earlier base
     return kept.base.first_segment

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from kvorum._archive.change_feed import Cut
-from kvorum._archive.changes import Changes
+from kvorum._archive.changes import SelectedChanges
 from kvorum._archive.clocks import was_clock_set
 from kvorum._archive.errors import ArchiveError, InvalidArchive
 from kvorum._archive.lookup import Index, NotCovered, is_archive, locate
@@ -50,7 +50,7 @@ def page_of(text):
     ],
 )
 def test_time_selects_whole_transactions(first, second, keys):
-    with closing(Changes([SegmentGroup(cut=2, through=3)] * 2, 5, None)) as changes:
+    with closing(SelectedChanges([SegmentGroup(cut=2, through=3)] * 2, 5, None)) as changes:
         changes.add(1, page_of(first))
         changes.add(2, page_of(second))
         changes.finish()
