@@ -56,7 +56,8 @@ class ArchivedSelection:
             return key.startswith(name) if self.is_prefix else key == name
 
         search = ChangeSearch(index, matches, _time_us(self.since), _time_us(self.until))
-        batches, count = search.batches(), 0
+        batches = search.batches()
+        count = 0
         while batch := await in_daemon_thread(lambda: next(batches, None)):
             for warning in batch.warnings:
                 warn_application(warning)
@@ -64,14 +65,16 @@ class ArchivedSelection:
                 if self._accepts(change):
                     change.item.key = change.item.key.removeprefix(self.namespace)
                     yield group, change
-                    if (count := count + 1) == limit:
+                    count += 1
+                    if count == limit:
                         return
 
     def _uncovered(self, index: "Index", name: bytes) -> Iterator[str]:
         """Yield warnings for bounds outside the archive. The search reports an early time."""
         from kvorum._archive.lookup import time_text
 
-        location, newest = index.archive.location, index.newest
+        location = index.archive.location
+        newest = index.newest
         position = partition_of(name, len(newest.groups))
         if isinstance(self.since, int) and self.since:
             oldest = index.archive.first_readable(index.numbers)
@@ -79,13 +82,13 @@ class ArchivedSelection:
             # Revision 1 is the empty state.
             if max(2, self.since) <= after:
                 yield f"{location} starts at revision {after + 1}"
-        if any(
-            bound > newest.groups[position].through
-            if isinstance(bound, int)
-            else to_microseconds(bound) > newest.time_us
-            for bound in (self.since, self.until)
-            if bound
-        ):
+
+        def is_after_end(bound: int | datetime) -> bool:
+            if isinstance(bound, int):
+                return bound > newest.groups[position].through
+            return to_microseconds(bound) > newest.time_us
+
+        if any(is_after_end(bound) for bound in (self.since, self.until) if bound):
             yield (
                 f"{location} ends at {time_text(newest.time_us)}; for later changes, omit "
                 "--from-backup (Python: from_backup)"

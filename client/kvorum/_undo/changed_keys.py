@@ -13,7 +13,7 @@ from kvorum._undo.history import Change, Span, common_prefix, is_series, signatu
 from kvorum._undo.plan import Revert, differences
 from kvorum._undo.removed_ttls import RemovedTtls
 from kvorum._undo.revert import READ_KEYS_MAX
-from kvorum._undo.selection import Selection
+from kvorum._undo.selection import RevertSelection
 from kvorum._undo.snapshots import get_at
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.times import from_microseconds
@@ -51,6 +51,8 @@ class ChangedKeys:
             if oldest is None or write[0].time_us <= oldest.time_us:
                 oldest = write[0]
             for item in (change.item for change in write):
+                # The writes come newest first. If a key has several, the newest one gives `after`
+                # and the oldest one gives `before`.
                 if later := keys.get(item.key):
                     after = later.after
                 elif item.version:
@@ -72,7 +74,8 @@ class ChangedKeys:
         counts = Counter[bytes]()
         for written in self.keys:
             name, separator, _ = written.key.removeprefix(parent).partition(delimiter)
-            counts[parent + name + separator if separator else parent] += 1
+            folder = parent + name + separator if separator else parent
+            counts[folder] += 1
         return counts
 
     async def item(self, written: Written, revision: int) -> Item | None:
@@ -87,7 +90,9 @@ class ChangedKeys:
         table = await caller.table("revert", self.timeline.timeout)
         before = self._items(lambda written: written.before)
         after = self._items(lambda written: written.after)
-        selection = Selection(None, None, everything=True, match=None, exclude=None, only=None)
+        selection = RevertSelection(
+            None, None, everything=True, match=None, exclude=None, only=None
+        )
         plan = Revert(caller, from_microseconds(max(0, self.first.time_us - 1)))
         starts: dict[int, int] = {}
         for written in self.keys:

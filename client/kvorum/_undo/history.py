@@ -1,7 +1,7 @@
 """Select past changes by time and author, and fold the changes of a bulk operation."""
 
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
@@ -68,8 +68,9 @@ def as_filters(
         raise InvalidRequest("the author is empty; give a user, (anonymous) or (expired)")
     start = None if since is None else as_point(since, "since")
     end = None if until is None else as_point(until, "until")
-    revisions = [one for one in (start, end) if isinstance(one, int) and one]
-    times = [one for one in (start, end) if isinstance(one, datetime)]
+    # A revision cannot be compared with a time, and the revision 0 is not a bound.
+    revisions = [bound for bound in (start, end) if isinstance(bound, int) and bound]
+    times = [bound for bound in (start, end) if isinstance(bound, datetime)]
     if revisions != sorted(revisions) or times != sorted(times):
         raise InvalidRequest(f"since ({start}) is after until ({end}); swap them")
     return start, end, author
@@ -87,7 +88,9 @@ def as_event(change: HistoryEvent) -> Event:
 def author_label(change: HistoryEvent) -> str:
     if not change.time_us:
         return "(unknown)"
-    return "(expired)" if change.author.expired else change.author.name or "(anonymous)"
+    if change.author.expired:
+        return "(expired)"
+    return change.author.name or "(anonymous)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,9 +129,10 @@ class Selection:
 
         heads = {group: head for group in streams if (head := await advance(group))}
         while heads:
-            group = max(heads, key=lambda one: heads[one].time_us)
+            group = max(heads, key=lambda candidate: heads[candidate].time_us)
             yield group, heads[group]
-            if (limit := limit - 1) == 0:
+            limit -= 1
+            if limit == 0:  # never true if the limit was 0
                 return
             if head := await advance(group):
                 heads[group] = head
@@ -150,7 +154,13 @@ class Selection:
         return 0
 
     async def _of_group(self, group: int, newest: int, limit: int) -> AsyncIterator[HistoryEvent]:
-        since, until, first_us, last_us = self.since or 1, self.until, None, None
+        """Yield the selected changes of `group` up to the revision `newest`, newest first."""
+        # A time narrows the range of revisions if it can be resolved. It may not be, so the time of
+        # each change is checked too.
+        since = self.since or 1
+        until = self.until
+        first_us = None
+        last_us = None
         if isinstance(since, datetime):
             first_us = to_microseconds(since)
             since = await self._revision_at(group, since - timedelta(microseconds=1)) + 1
@@ -159,11 +169,13 @@ class Selection:
             until = await self._revision_at(group, until)
             if not until and await self._starts_after(group, last_us):
                 return
+        # The node can apply the limit only if no change is filtered out here.
+        is_filtered = (first_us, last_us, self.author) != (None, None, None)
         async for change in self.timeline.changes(
             group,
             after=since - 1,
             until=min(until or newest, newest),
-            limit=limit if (first_us, last_us, self.author) == (None, None, None) else 0,
+            limit=0 if is_filtered else limit,
             allow_compacted=True,
         ):
             if (
@@ -174,21 +186,25 @@ class Selection:
                 yield change
 
     async def _starts_after(self, group: int, time_us: int) -> bool:
+        """Return whether the retained history of `group` certainly starts after `time_us`."""
         result = (await replace(self.timeline, groups=(group,)).query_time(time_us))[group]
         return not (result.revision or result.undated_revision or result.misdated_revision)
 
 
 async def writes(changes: AsyncIterator[Change]) -> AsyncIterator[tuple[int, list[HistoryEvent]]]:
     """Yield the changes of each revision together, with their group."""
-    position, write = (0, 0), list[HistoryEvent]()
+    write: list[HistoryEvent] = []
+    write_group = 0
+    write_revision = 0
     async for group, change in changes:
-        if write and position != (group, change.item.mod_revision):
-            yield position[0], write
+        revision = change.item.mod_revision
+        if write and (group, revision) != (write_group, write_revision):
+            yield write_group, write
             write = []
-        position = group, change.item.mod_revision
+        write_group, write_revision = group, revision
         write.append(change)
     if write:
-        yield position[0], write
+        yield write_group, write
 
 
 def common_prefix(keys: list[bytes]) -> bytes:
@@ -202,7 +218,8 @@ def _kind_of(write: list[HistoryEvent]) -> str:
 
 def signature_of(group: int, write: list[HistoryEvent]) -> str:
     """Return a string that is equal for the revisions that may form one bulk change."""
-    first, kind = write[0], _kind_of(write)
+    first = write[0]
+    kind = _kind_of(write)
     if first.author.transaction:
         return first.author.transaction.hex()
     if first.author.range_delete:
@@ -233,13 +250,15 @@ class Bulk:
     prefix: bytes
     first: HistoryEvent
     position: int
-    """The number of later changes."""
+    """The number of changes that are later than its newest one."""
     keys: set[bytes] = field(default_factory=set)
     spans: dict[int, Span] = field(default_factory=dict)
     """The revisions in each group. They may include the writes of other signatures."""
 
     def add(self, group: int, write: list[HistoryEvent]) -> None:
-        keys, revision = [change.item.key for change in write], write[0].item.mod_revision
+        """Add `write`, which is older than those added so far."""
+        keys = [change.item.key for change in write]
+        revision = write[0].item.mod_revision
         self.keys.update(keys)
         self.prefix = common_prefix([self.prefix, *keys])
         self.first = write[-1]
@@ -249,47 +268,85 @@ class Bulk:
             self.kind = "change"
 
     def is_complete(self, time_us: int, position: int) -> bool:
+        """Return whether a write at `time_us` and `position` is too far away to be added."""
         is_paused = not time_us or abs(self.first.time_us - time_us) > BULK_GAP_US_MAX
         return is_paused or position - self.position > BULK_CHANGES_MAX
 
 
-async def folded(changes: AsyncIterator[Change]) -> AsyncIterator[Event | Bulk]:
-    """Yield `changes`, with each bulk change in the place of its newest change."""
-    pending: deque[tuple[HistoryEvent, Bulk, bool]] = deque()
-    growing: dict[str, Bulk] = {}
-    listed_at: dict[bytes, int] = {}
-    position = 0
+class _BulkCollector:
+    """Collects writes, which arrive newest first, into bulks.
 
-    def pop() -> list[Event | Bulk]:
-        change, bulk, is_newest = pending.popleft()
-        if growing.get(bulk.signature) is bulk:
-            del growing[bulk.signature]
-        for key in bulk.keys if is_newest else ():
-            if listed_at[key] == bulk.position:
-                del listed_at[key]
+    Every write joins a `Bulk`, because only older writes show whether that reaches `BULK_KEYS_MIN`.
+    Concurrent writers interleave, so several bulks can grow at the same time. The output waits for
+    the bulk of the newest pending change to be complete, which keeps it in order.
+    """
+
+    def __init__(self) -> None:
+        self._pending: deque[tuple[HistoryEvent, Bulk, bool]] = deque()
+        """The changes that wait for output, each with its bulk and whether it is its newest."""
+        self._growing: dict[str, Bulk] = {}
+        """The bulk that the next write of each signature may join."""
+        self._listed_at: dict[bytes, int] = {}
+        """For each key in a pending bulk, the position of the last such bulk."""
+        self._position = 0
+        """The number of changes so far."""
+
+    def add(self, group: int, write: list[HistoryEvent]) -> None:
+        first = write[0]
+        signature = signature_of(group, write)
+        bulk = self._growing.get(signature)
+        if bulk is None or not self._may_join(bulk, write):
+            bulk = Bulk(signature, _kind_of(write), first.item.key, first, self._position)
+            self._growing[signature] = bulk
+        # Single changes are listed only if the bulk stays small, so the others need not be kept.
+        for number, change in enumerate(write, len(bulk.keys)):
+            if number >= BULK_KEYS_MIN:
+                break
+            self._pending.append((change, bulk, number == 0))
+        bulk.add(group, write)
+        for change in write:
+            self._listed_at[change.item.key] = bulk.position
+        self._position += len(write)
+
+    def _may_join(self, bulk: Bulk, write: list[HistoryEvent]) -> bool:
+        if bulk.is_complete(write[0].time_us, self._position):
+            return False
+        # Joining moves the write up to the bulk's position. It must not meet or pass a newer change
+        # of the same key there, because the changes of each key must stay in order.
+        return all(self._listed_at.get(change.item.key, -1) < bulk.position for change in write)
+
+    def pop_complete(self, time_us: int) -> Iterator[Event | Bulk]:
+        """Yield the entries that the next write, which has the time `time_us`, cannot change."""
+        while self._pending:
+            _, bulk, _ = self._pending[0]
+            if not bulk.is_complete(time_us, self._position):
+                return
+            yield from self._pop()
+
+    def pop_all(self) -> Iterator[Event | Bulk]:
+        while self._pending:
+            yield from self._pop()
+
+    def _pop(self) -> list[Event | Bulk]:
+        """Remove the newest pending change, and return the entry that it stands for, if any."""
+        change, bulk, is_newest = self._pending.popleft()
+        if self._growing.get(bulk.signature) is bulk:
+            del self._growing[bulk.signature]
+        if is_newest:
+            for key in bulk.keys:
+                if self._listed_at[key] == bulk.position:
+                    del self._listed_at[key]
         if len(bulk.keys) < BULK_KEYS_MIN:
             return [as_event(change)]
         return [bulk] if is_newest else []
 
+
+async def folded(changes: AsyncIterator[Change]) -> AsyncIterator[Event | Bulk]:
+    """Yield `changes`, with each bulk change in the place of its newest change."""
+    collector = _BulkCollector()
     async for group, write in writes(changes):
-        first, signature = write[0], signature_of(group, write)
-        while pending and pending[0][1].is_complete(first.time_us, position):
-            for line in pop():
-                yield line
-        bulk = growing.get(signature)
-        if (
-            bulk is None
-            or bulk.is_complete(first.time_us, position)
-            # The changes of each key must stay in order.
-            or any(listed_at.get(one.item.key, -1) >= bulk.position for one in write)
-        ):
-            bulk = Bulk(signature, _kind_of(write), first.item.key, first, position)
-            growing[signature] = bulk
-        for number, change in zip(range(len(bulk.keys), BULK_KEYS_MIN), write, strict=False):
-            pending.append((change, bulk, number == 0))
-        bulk.add(group, write)
-        listed_at.update((one.item.key, bulk.position) for one in write)
-        position += len(write)
-    while pending:
-        for line in pop():
-            yield line
+        for entry in collector.pop_complete(write[0].time_us):
+            yield entry
+        collector.add(group, write)
+    for entry in collector.pop_all():
+        yield entry

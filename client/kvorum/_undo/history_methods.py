@@ -24,9 +24,7 @@ from kvorum._undo.history import Bulk, BulkChange, Selection, as_event, as_filte
 
 POLL_SECONDS = 0.01
 HISTORY_ATTEMPTS = 3
-"""The maximum number of attempts that `history` makes. An attempt fails if compaction discards the
-revisions that it is reading.
-"""
+"""An attempt fails if a compaction discards the revisions that it is reading."""
 
 
 class HistoryMethods(KeyValue):
@@ -122,7 +120,8 @@ class HistoryMethods(KeyValue):
             async for change in kv.folded_history(prefix="app/", since="1h ago"):
                 print(change)
         """
-        keys, filters = key_or_prefix(None, prefix), as_filters(since, until, author)
+        keys = key_or_prefix(None, prefix)
+        filters = as_filters(since, until, author)
 
         async def pages() -> AsyncIterator[Iterable[Event | BulkChange]]:
             if from_backup is None:
@@ -130,11 +129,13 @@ class HistoryMethods(KeyValue):
                 changes = Selection(timeline, *filters).changes()
             else:
                 changes = self._archived(from_backup, None, prefix, filters).changes()
-            async for one in folded(changes):
-                if isinstance(one, Bulk):
-                    yield [BulkChange(one.kind, one.prefix, len(one.keys), as_event(one.first))]
+            async for entry in folded(changes):
+                if isinstance(entry, Bulk):
+                    yield [
+                        BulkChange(entry.kind, entry.prefix, len(entry.keys), as_event(entry.first))
+                    ]
                 else:
-                    yield [one]
+                    yield [entry]
 
         return _scan.Paged(pages())
 
@@ -145,12 +146,16 @@ class HistoryMethods(KeyValue):
         prefix: Bytes | None,
         filters: tuple[int | datetime | None, int | datetime | None, str | None],
     ) -> ArchivedSelection:
-        location, namespace = os.fsdecode(archive), self._caller.name_prefix
+        location = os.fsdecode(archive)
+        namespace = self._caller.name_prefix
         name = as_bytes(prefix or b"", "prefix") if key is None else as_key(key)
         return ArchivedSelection(location, namespace, name, key is None, *filters)
 
     async def _history(self, timeline: Timeline, limit: int) -> tuple[Event, ...]:
-        key, timeout, (group,) = timeline.key, timeline.timeout, timeline.groups
+        """Return the history of one key, including the version that has survived compaction."""
+        key = timeline.key
+        timeout = timeline.timeout
+        (group,) = timeline.groups
         events: deque[Event] = deque(maxlen=limit or None)
         oldest = NOTHING_WRITTEN
         try:
@@ -164,19 +169,20 @@ class HistoryMethods(KeyValue):
             changes = timeline.changes(group, after=oldest, limit=limit)
             events += reversed([as_event(change) async for change in changes])
         elif (newest := (await timeline.now())[group]) > oldest:
+            # Below feature level 6, only a watch can read the history.
             async with self.watch(key, from_revision=oldest + 1, timeout=timeout) as watch:
                 await _collect(watch, newest, events, self._caller.seconds(timeout))
         return tuple(reversed(events))
 
 
 async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: float) -> None:
-    """Read the events of a single-key watch up to and including `revision`, and append them to the
-    queue `events`.
+    """Append the events of a single-key `watch` to `events`, up to and including `revision`.
 
     Raise `DeadlineExceeded` if the watch does not advance for `seconds`.
     """
     clock = asyncio.get_running_loop().time
-    position, advanced_at = 0, clock()
+    position = 0
+    advanced_at = clock()
     while True:
         while event := await watch.next(timeout=POLL_SECONDS):
             if event.revision > revision:
@@ -187,7 +193,8 @@ async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: f
         if reached > revision:
             return
         if reached != position:
-            position, advanced_at = reached, clock()
+            position = reached
+            advanced_at = clock()
         elif clock() - advanced_at > seconds:
             raise DeadlineExceeded(
                 f"no node sent more of the key's history for {seconds:g} s; retry with a longer "

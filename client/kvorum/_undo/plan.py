@@ -17,7 +17,7 @@ from kvorum._io.caller import Caller
 from kvorum._operations import REQUEST_BYTES_MAX
 from kvorum._types import Item
 from kvorum._undo.removed_ttls import RemovedTtls
-from kvorum._undo.selection import Selection
+from kvorum._undo.selection import RevertSelection
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.times import from_microseconds
 from kvorum_proto.wire.backup_file import BackupError, BackupReader, ItemsBlock, omission_note
@@ -67,7 +67,9 @@ class Spool:
 
     def add(self, rows: list[Any]) -> tuple[int, int]:
         """Store `rows`, and return their location."""
-        return self._file.seek(0, os.SEEK_END), self._file.write(marshal.dumps(rows))
+        offset = self._file.seek(0, os.SEEK_END)
+        size = self._file.write(marshal.dumps(rows))
+        return offset, size
 
     def read(self, locations: Iterable[tuple[int, int]]) -> Iterator[Any]:
         for offset, size in locations:
@@ -194,11 +196,16 @@ class Revert:
         self._replaced = {} if diff else None
         batch: list[tuple[object, ...]] = []
         skips: list[tuple[object, ...]] = []
-        keys, sizes, actions = Counter[int](), Counter[int](), Counter[Action]()
+        actions = Counter[Action]()
+        # The limits of a transaction apply to each partition, so `batch` is counted by group.
+        keys = Counter[int]()
+        sizes = Counter[int]()
+        _, namespace = self._scope
         async for action, key, value, current, deadline in rows:
             # The spool accepts only plain tuples.
             row = tuple(Row(action, key, value, current.mod_revision if current else 0, deadline))
-            self.expiring += bool(deadline)
+            if deadline:
+                self.expiring += 1
             if current and self._replaced is not None:
                 self._replaced[key] = self._spool.add([current.value])
             actions[action] += 1
@@ -209,24 +216,29 @@ class Revert:
                     skips = []
                 continue
             group = table.group_of(key)
-            size = 2 * (len(self._scope[1]) + len(key)) + len(value or b"") + ROW_OVERHEAD_BYTES
+            # The request has each key twice: in the check of its revision, and in its write.
+            size = 2 * (len(namespace) + len(key)) + len(value or b"") + ROW_OVERHEAD_BYTES
             if batch and (keys[group] == BATCH_KEYS_MAX or sizes[group] + size > BATCH_BYTES_MAX):
                 self._batches.append(self._spool.add(batch))
-                batch, keys, sizes = [], Counter(), Counter()
+                batch = []
+                keys.clear()
+                sizes.clear()
             batch.append(row)
             keys[group] += 1
             sizes[group] += size
         self._skips.append(self._spool.add(skips))
         if batch:
             self._batches.append(self._spool.add(batch))
-        self.restored, self.changed = actions["restore"], actions["change"]
-        self.deleted, self.skipped = actions["delete"], actions["skip"]
+        self.restored = actions["restore"]
+        self.changed = actions["change"]
+        self.deleted = actions["delete"]
+        self.skipped = actions["skip"]
 
 
 async def differences(
     wanted: AsyncIterator[Item],
     current: AsyncIterator[Item],
-    selection: Selection,
+    selection: RevertSelection,
     ttls: RemovedTtls | None = None,
 ) -> AsyncIterator[Difference]:
     """Yield the selected rows that turn `current` into `wanted`. Both are in key order.
@@ -234,27 +246,26 @@ async def differences(
     A wanted key with a lease is skipped, unless `ttls` has its deadline. If that has passed, a
     permanent value of the key is deleted.
     """
-    old, new = await anext(wanted, None), await anext(current, None)
+    old = await anext(wanted, None)
+    new = await anext(current, None)
     row: Difference | None
     while old or new:
         for observed in filter(None, (old, new)):
             selection.observe(observed.key)
+        # `item` is the version that the row restores or deletes. Its lease decides about a skip.
         if old and (not new or old.key < new.key):
-            row, item = Difference("restore", old.key, old.value, None), old
+            row = Difference("restore", old.key, old.value, None)
+            item = old
             old = await anext(wanted, None)
         elif new and (not old or new.key < old.key):
-            row, item = Difference("delete", new.key, None, new), new
+            row = Difference("delete", new.key, None, new)
+            item = new
             new = await anext(current, None)
         elif old and new:
-            differs = old.value != new.value or bool(old.lease) != bool(new.lease)
-            # A later deadline is not a difference, because every refresh of a session sets one.
-            if ttls and not differs:
-                differs = await ttls.is_shortened(old, new)
-            row, item = Difference("change", new.key, old.value, new) if differs else None, old
-            is_permanent = row and not new.lease and new.key in selection
-            if ttls and is_permanent and await ttls.has_expired(old, new):
-                row, item = Difference("delete", new.key, None, new), new
-            old, new = await anext(wanted, None), await anext(current, None)
+            row = await _compare(old, new, selection, ttls)
+            item = new if row and row.action == "delete" else old
+            old = await anext(wanted, None)
+            new = await anext(current, None)
         if not (row and row.action in selection.actions and row.key in selection):
             continue
         if not item.lease:
@@ -267,6 +278,22 @@ async def differences(
             yield Difference("skip", row.key, None, None)
 
 
+async def _compare(
+    old: Item, new: Item, selection: RevertSelection, ttls: RemovedTtls | None
+) -> Difference | None:
+    """Return the row for a key that exists in both states, or None if it is unchanged."""
+    differs = old.value != new.value or bool(old.lease) != bool(new.lease)
+    # A later deadline is not a difference, because every refresh of a session sets one.
+    if ttls and not differs:
+        differs = await ttls.is_shortened(old, new)
+    if not differs:
+        return None
+    # Without the write that made the key permanent, the key would be gone by now.
+    if ttls and not new.lease and new.key in selection and await ttls.has_expired(old, new):
+        return Difference("delete", new.key, None, new)
+    return Difference("change", new.key, old.value, new)
+
+
 class BackupState:
     """The selected items of a backup. `empty_groups` are its partitions without any key."""
 
@@ -277,6 +304,8 @@ class BackupState:
         self.source: str | None = None
         self.source_warnings: list[str] = []
         self._header = header
+        # The keys of a partition that `--without` has omitted must not be deleted. If the header
+        # does not list such partitions, any empty one may be omitted, which causes a warning.
         self._is_marked = header.HasField("omitted")
         self._doubtful = set(header.omitted.groups) if self._is_marked else empty_groups
         self._items = items
@@ -284,7 +313,7 @@ class BackupState:
         """The current keys of each doubtful partition."""
 
     async def differences(
-        self, current: AsyncIterator[Item], selection: Selection, namespace: bytes
+        self, current: AsyncIterator[Item], selection: RevertSelection, namespace: bytes
     ) -> AsyncIterator[Difference]:
         """Yield the rows that turn `current` into this state, except in omitted partitions."""
         async for row in differences(self._items, current, selection):
@@ -315,7 +344,7 @@ class BackupState:
 class BackupSelector:
     """Verifies a whole backup, and keeps its selected keys."""
 
-    def __init__(self, file: BinaryIO, selection: Selection, namespace: bytes) -> None:
+    def __init__(self, file: BinaryIO, selection: RevertSelection, namespace: bytes) -> None:
         self._name = str(getattr(file, "name", "the backup"))
         self._selection = selection
         self._namespace = namespace
@@ -337,8 +366,9 @@ class BackupSelector:
                 ]
                 for row in rows:
                     self._selection.observe(row[0])
-                if rows := [row for row in rows if row[0] in self._selection]:
-                    self._groups[-1].append(self._spool.add(rows))
+                selected = [row for row in rows if row[0] in self._selection]
+                if selected:
+                    self._groups[-1].append(self._spool.add(selected))
             yield self._reader.offset
 
     def state(self) -> BackupState:
@@ -359,7 +389,7 @@ class BackupSelector:
         return BackupState(self._reader.header, empty_groups, items())
 
 
-async def read_backup(file: BinaryIO, selection: Selection, namespace: bytes) -> BackupState:
+async def read_backup(file: BinaryIO, selection: RevertSelection, namespace: bytes) -> BackupState:
     """Verify the whole backup, and return the state of the selected keys."""
     try:
         selector = BackupSelector(file, selection, namespace)

@@ -39,6 +39,7 @@ class TtlClock(NamedTuple):
         cls, caller: Caller, group: int, key: bytes, timeout: Duration | None
     ) -> "TtlClock":
         """Query `group`. The caller needs only the permission to read `key`."""
+        # No change is after this revision, so the response has only the page's metadata.
         query = Query(history=HistoryQuery(key=key, after_revision=INT64_MAX))
         page = await caller.query(caller.dispatcher.route(group), query, HISTORY, timeout)
         return cls(page.log_time, page.ttl_ms_min)
@@ -50,7 +51,10 @@ class TtlClock(NamedTuple):
 
 
 class Removal(NamedTuple):
-    """A change that took a key's TTL away, or the expiry of the key."""
+    """A change that removed a key's TTL, or the expiry of the key.
+
+    `lease` is the removed lease, or 0 for an expiry. `revision` is 0 if the history has neither.
+    """
 
     revision: int = 0
     lease: int = 0
@@ -89,8 +93,9 @@ class RemovedTtls:
         removal = await self._removal_of(old)
         if removal.lease == old.lease:
             return removal.deadline
-        has_expired = removal.revision and not removal.lease
-        return 0 if has_expired else self._skip(old.key, UNKNOWN)
+        if removal.revision and not removal.lease:  # the key has expired, which needs no warning
+            return 0
+        return self._skip(old.key, UNKNOWN)
 
     async def has_expired(self, old: Item, new: Item) -> bool:
         """Return whether `old`, which the current `new` has replaced, would have expired."""
@@ -142,7 +147,8 @@ async def _first_removals(timeline: Timeline, starts: Mapping[int, int]) -> dict
         async for change in timeline.changes(
             group, after=after, keys_only=True, allow_compacted=True
         ):
-            item, leases = change.item, change.leases
+            item = change.item
+            leases = change.leases
             if change.author.expired:
                 removals[item.key] = Removal(item.mod_revision)
             elif leases.removed_lease:

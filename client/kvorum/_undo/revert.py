@@ -25,7 +25,7 @@ from kvorum._types import Bytes, Duration, Item, Time
 from kvorum._undo.plan import Revert, Row, differences
 from kvorum._undo.removed_ttls import RemovedTtls, TtlClock, records_ttls
 from kvorum._undo.review import review
-from kvorum._undo.selection import Selection
+from kvorum._undo.selection import RevertSelection
 from kvorum._undo.snapshots import past, present
 from kvorum._undo.sources import SourceTarget, read_source
 from kvorum._undo.target import point_of, preceding, reject_unix_time
@@ -117,24 +117,27 @@ class RevertMethods(KeyValue):
             await kv.delete_range(prefix="app/")
             assert (await kv.revert(prefix="app/", to=before)).restored == 2
         """
-        selection = Selection(key, prefix, everything, match, exclude, only)
-        points = (to is not None) + (before is not None)
-        if points > 1 or (not points and from_backup is None):
+        selection = RevertSelection(key, prefix, everything, match, exclude, only)
+        has_both_points = to is not None and before is not None
+        has_no_target = to is None and before is None and from_backup is None
+        if has_both_points or has_no_target:
             raise InvalidRequest(
                 "give exactly one of to, before and from_backup, or an archive with to or before"
             )
         if with_ttl and from_backup is not None:
             raise InvalidRequest(TTLS_NOT_IN_BACKUP)
-        point, namespace = point_of(to, before), self._caller.name_prefix
+        point = point_of(to, before)
         timeline = await Timeline.of(self._caller, *selection.range, timeout, "revert")
         table = await self._caller.table("revert", timeout)
         if from_backup is None:
             assert point is not None, "checked above"
             await reject_unix_time(timeline, point)
             try:
-                point = point if before is None else await preceding(timeline, point)
+                if before is not None:
+                    point = await preceding(timeline, point)
                 plan = Revert(self._caller, point)
-                wanted, current = await past(timeline, point), await present(timeline)
+                wanted = await past(timeline, point)
+                current = await present(timeline)
                 ttls = RemovedTtls(timeline, await timeline.at(point)) if with_ttl else None
                 await plan._fill(differences(wanted, current, selection, ttls), table, diff)
             except Compacted as error:
@@ -145,7 +148,9 @@ class RevertMethods(KeyValue):
         else:
             target = SourceTarget(point, is_before=before is not None, is_preview=dry_run)
             backup = await read_source(self._caller, from_backup, target, selection, read_progress)
-            plan, current = Revert(self._caller, backup.time), await present(timeline)
+            plan = Revert(self._caller, backup.time)
+            current = await present(timeline)
+            namespace = self._caller.name_prefix
             await plan._fill(backup.differences(current, selection, namespace), table, diff)
             plan.source = backup.source
             plan.warnings = tuple(backup.warnings())
@@ -196,7 +201,8 @@ class RevertMethods(KeyValue):
         if plan._scope != (self._caller.dispatcher.cluster_id, self._caller.name_prefix):
             raise InvalidRequest("the revert was previewed in another cluster or namespace")
         conflicts: list[bytes] = []
-        handled, is_atomic = 0, plan.atomic and not skip_conflicts
+        handled = 0
+        is_atomic = plan.atomic and not skip_conflicts
         for location in plan._batches:
             rows = [Row(*row) for row in plan._spool.read([location])]
             try:
@@ -205,7 +211,8 @@ class RevertMethods(KeyValue):
                 if not handled:
                     raise
                 problem = f"{handled - len(conflicts)} of {plan.writes} keys were reverted"
-                problem += f" to {plan.time.isoformat()}" if plan.time else ""
+                if plan.time:
+                    problem += f" to {plan.time.isoformat()}"
                 if isinstance(error, Unavailable | DeadlineExceeded):
                     raise partly_applied(problem, error) from error
                 error.add_note(problem)
@@ -228,15 +235,11 @@ class RevertMethods(KeyValue):
             ttls = await self._remaining_ttls(rows, timeout)
             rows = _without_expired(rows, ttls)
             with suppress(Conflict):
-                async with Transaction(self._caller, "2pc", self._caller.seconds(timeout)) as t:
-                    for _, key, value, revision, _ in rows:
-                        t._parts.remember(key, Item(key, b"", 0, revision, 0))
-                        if value is None:
-                            t.delete(key)
-                        else:
-                            t.put(key, value, ttl=ttls.get(key), keep_ttl=False)
+                await self._commit(rows, ttls, timeout)
                 break
-            unchanged, reverted = [], []
+            # Read the keys to find those that caused the conflict, and retry with the others.
+            unchanged = []
+            reverted = []
             for start in range(0, len(rows), READ_KEYS_MAX):
                 step = rows[start : start + READ_KEYS_MAX]
                 items = await self.get_many([row.key for row in step], timeout=timeout)
@@ -253,6 +256,19 @@ class RevertMethods(KeyValue):
                 conflicts = reverted
             rows = unchanged
         return conflicts
+
+    async def _commit(
+        self, rows: list[Row], ttls: dict[bytes, float], timeout: Duration | None
+    ) -> None:
+        """Write `rows`, or raise `Conflict` if a key has changed since the preview."""
+        async with Transaction(self._caller, "2pc", self._caller.seconds(timeout)) as transaction:
+            for _, key, value, revision, _ in rows:
+                # The commit validates this revision as if the transaction had read the key.
+                transaction._parts.remember(key, Item(key, b"", 0, revision, 0))
+                if value is None:
+                    transaction.delete(key)
+                else:
+                    transaction.put(key, value, ttl=ttls.get(key), keep_ttl=False)
 
     async def _remaining_ttls(
         self, rows: list[Row], timeout: Duration | None

@@ -11,7 +11,7 @@ from kvorum._errors import Compacted
 from kvorum._kv.timeline import Timeline
 from kvorum._undo.history import author_label
 from kvorum._undo.plan import Revert
-from kvorum._undo.selection import Selection
+from kvorum._undo.selection import RevertSelection
 from kvorum._undo.target import LOOKBACK_US, changes_between, time_of
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.levels import UNDO_HISTORY_LEVEL
@@ -26,12 +26,14 @@ BULK_GAP_US = 1_000_000
 BULK_WRITES_MIN = 10
 
 
-async def review(plan: Revert, timeline: Timeline, selection: Selection, is_backup: bool) -> None:
+async def review(
+    plan: Revert, timeline: Timeline, selection: RevertSelection, is_backup: bool
+) -> None:
     """Complete `plan.target`, `plan.authors` and `plan.warnings`."""
     if plan.writes:
         plan.warnings += tuple(
-            f"no key matches {repr(one)[1:]}; a pattern must match the whole key"
-            for one in selection.unmatched
+            f"no key matches {repr(pattern)[1:]}; a pattern must match the whole key"
+            for pattern in selection.unmatched
         )
     moment = plan.time
     if plan.revision:
@@ -48,13 +50,17 @@ async def review(plan: Revert, timeline: Timeline, selection: Selection, is_back
             plan.authors = await _authors(timeline, deletes_first)
         if moment and not is_backup:
             target = _Target(timeline, selection, plan.revision, to_microseconds(moment))
-            await (target.check_bulk(set(actions)) if actions else target.check_mistake())
+            if actions:
+                await target.check_bulk(set(actions))
+            else:
+                await target.check_mistake()
             plan.warnings += tuple(target.warnings)
 
 
 async def _authors(timeline: Timeline, keys: list[bytes]) -> dict[bytes, str]:
     """Return the last authors of the recently changed `keys`, and of the first others."""
-    missing, authors = dict.fromkeys(keys), dict[bytes, str]()
+    missing = dict.fromkeys(keys)
+    authors: dict[bytes, str] = {}
     # Before release 0.5, a node reads its whole history to find one key.
     has_index = timeline.caller.dispatcher.directory.level >= UNDO_HISTORY_LEVEL
 
@@ -72,15 +78,17 @@ async def _authors(timeline: Timeline, keys: list[bytes]) -> dict[bytes, str]:
             record(change)
             if not missing:
                 return authors
-    for key in list(missing)[: LOOKUPS_MAX * has_index]:
-        record(await _last_change(timeline, key))
+    if has_index:
+        for key in list(missing)[:LOOKUPS_MAX]:
+            record(await _last_change(timeline, key))
     return authors
 
 
 async def _last_change(timeline: Timeline, key: bytes) -> HistoryEvent | None:
     group = (await timeline.caller.table("revert", timeline.timeout)).group_of(key)
     changes = replace(timeline, key=key, range_end=b"").changes(group, limit=1, keys_only=True)
-    return next(iter([change async for change in changes]), None)
+    found = [change async for change in changes]
+    return found[0] if found else None
 
 
 @dataclass(slots=True)
@@ -88,12 +96,13 @@ class _Target:
     """Collects the warnings about the target of a revert."""
 
     timeline: Timeline
-    selection: Selection
+    selection: RevertSelection
     revision: int | None
     time_us: int
     warnings: list[str] = field(default_factory=list)
 
     def _distance(self, change: HistoryEvent) -> int:
+        """Return a positive number if `change` is after the target, and 0 if it is at it."""
         if self.revision:
             return change.item.mod_revision - self.revision
         return change.time_us - self.time_us
@@ -111,32 +120,38 @@ class _Target:
 
     async def check_bulk(self, keys: set[bytes]) -> None:
         """Warn if the target splits a series of writes. `keys` are the keys to revert."""
-        timeline, end_us = self.timeline, self.time_us
-        runs = {
-            _series(change): _Run(end_us)
+        timeline = self.timeline
+        end_us = self.time_us
+        # Each series that the revert undoes right after the target may have started before it.
+        bursts = {
+            _series(change): _Burst(end_us)
             async for change in changes_between(timeline, end_us - 1, end_us + BULK_GAP_US)
             if self._distance(change) > 0 and change.item.key in keys
         }
+        # Search backwards, one `BULK_GAP_US` at a time, until each series has a pause.
         changes_left = REVIEWED_KEYS_MAX
         while changes_left > 0 and self.time_us - end_us < LOOKBACK_US:
-            if not any(run.reaches(end_us) for run in runs.values()):
+            if not any(burst.reaches(end_us) for burst in bursts.values()):
                 break
             start_us = end_us - BULK_GAP_US
-            changes = [one async for one in changes_between(timeline, start_us, end_us)]
-            for change in sorted(changes, key=lambda one: -one.time_us):
-                key, run = change.item.key, runs.get(_series(change))
+            changes = [change async for change in changes_between(timeline, start_us, end_us)]
+            for change in sorted(changes, key=lambda change: -change.time_us):
+                key = change.item.key
+                burst = bursts.get(_series(change))
                 is_kept = self._distance(change) <= 0 and key not in keys and key in self.selection
-                if run and is_kept and run.reaches(change.time_us):
-                    run.start_us, run.revision = change.time_us, change.item.mod_revision
-                    run.writes += 1
-            end_us, changes_left = start_us, changes_left - len(changes)
-        for run in runs.values():
-            if run.writes >= BULK_WRITES_MIN:
-                self.warnings.append(run.warning(end_us, bool(self.revision)))
+                if burst and is_kept and burst.reaches(change.time_us):
+                    burst.start_us = change.time_us
+                    burst.revision = change.item.mod_revision
+                    burst.writes += 1
+            end_us = start_us
+            changes_left -= len(changes)
+        for burst in bursts.values():
+            if burst.writes >= BULK_WRITES_MIN:
+                self.warnings.append(burst.warning(end_us, bool(self.revision)))
 
 
 @dataclass(slots=True)
-class _Run:
+class _Burst:
     """The writes of a series that precede the target without a pause, and the first of them."""
 
     start_us: int

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 from kvorum._errors import InvalidRequest
@@ -14,7 +14,7 @@ WRITES = ("restore", "change", "delete")
 Patterns: TypeAlias = Bytes | Iterable[Bytes] | None
 
 
-class Selection:
+class RevertSelection:
     """The validated arguments of `revert`. All selected keys start with `stem`."""
 
     def __init__(
@@ -29,13 +29,16 @@ class Selection:
         patterns = _patterns(match, "match")
         if match is not None and not patterns:
             raise InvalidRequest("match is empty; give at least one pattern")
-        self._match, self._exclude = (
-            {one: glob_of(one, FIRST_KEY, TO_THE_END)[2] for one in given}
-            for given in (patterns, _patterns(exclude, "exclude"))
-        )
+        excluded = _patterns(exclude, "exclude")
+        self._match = _compiled(patterns)
+        self._exclude = _compiled(excluded)
         self.unmatched = self._match | self._exclude
         """The patterns that match none of the keys given to `observe`."""
-        self.actions = WRITES if only is None else (only,) if isinstance(only, str) else (*only,)
+        self.actions: tuple[str, ...] = WRITES
+        if isinstance(only, str):
+            self.actions = (only,)
+        elif only is not None:
+            self.actions = tuple(only)
         if not self.actions or not set(self.actions) <= set(WRITES):
             raise InvalidRequest(f"only is {only!r}; choose from {', '.join(WRITES)}")
         if key is not None or prefix is not None:
@@ -46,7 +49,8 @@ class Selection:
         elif everything:
             prefix = b""
         elif patterns:
-            prefix = re.split(rb"[*?[]", os.path.commonprefix(patterns) or b"")[0]  # noqa: RUF071
+            common = os.path.commonprefix(patterns) or b""  # noqa: RUF071 - not paths
+            prefix = re.split(rb"[*?[]", common)[0]  # up to the first wildcard
             if not prefix:
                 raise InvalidRequest(
                     "the patterns have no common prefix; also give a prefix, or select everything"
@@ -56,19 +60,31 @@ class Selection:
 
     def observe(self, key: bytes) -> None:
         if self.unmatched:
-            self.unmatched = {one: test for one, test in self.unmatched.items() if not test(key)}
+            self.unmatched = {
+                pattern: matches for pattern, matches in self.unmatched.items() if not matches(key)
+            }
 
     def __contains__(self, key: bytes) -> bool:
+        _, range_end = self.range
+        is_in_range = key.startswith(self.stem) if range_end else key == self.stem
         return (
-            (key.startswith(self.stem) if self.range[1] else key == self.stem)
+            is_in_range
             and not key.startswith(RESERVED)
             and (not self._match or any(matches(key) for matches in self._match.values()))
             and not any(matches(key) for matches in self._exclude.values())
         )
 
     def __str__(self) -> str:
-        text = f"with the prefix {self.stem!r}" if self.range[1] else repr(self.stem)
-        return text + (" that the patterns select" if self._match or self._exclude else "")
+        _, range_end = self.range
+        text = f"with the prefix {self.stem!r}" if range_end else repr(self.stem)
+        if self._match or self._exclude:
+            text += " that the patterns select"
+        return text
+
+
+def _compiled(patterns: list[bytes]) -> dict[bytes, Callable[[bytes], object]]:
+    """Map each pattern to its test for a key."""
+    return {pattern: glob_of(pattern, FIRST_KEY, TO_THE_END)[2] for pattern in patterns}
 
 
 def _patterns(given: Patterns, name: str) -> list[bytes]:
@@ -76,4 +92,4 @@ def _patterns(given: Patterns, name: str) -> list[bytes]:
         return []
     if isinstance(given, str | bytes | bytearray):
         return [as_key(given, name)]
-    return [as_key(one, name) for one in given]
+    return [as_key(pattern, name) for pattern in given]

@@ -15,6 +15,7 @@ from kvorum._errors import Compacted
 from kvorum._kv.key_value import scan_groups
 from kvorum._kv.timeline import Revisions, Timeline, item_at
 from kvorum._types import Item
+from kvorum._undo.target import lower_bound
 from kvorum_proto.command_pb2 import HistoryEvent, Query
 from kvorum_proto.times import to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
@@ -43,9 +44,13 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
         return _version(timeline, point)
     if isinstance(point, int) or len(cut) == 1:
         return _items(timeline, cut, {})
-    await timeline.now()
+    await timeline.now()  # waits for committed transactions
     time_us = to_microseconds(point)
-    earliest_us, latest_us, ceiling = time_us, time_us + CLOCK_SKEW_US_MAX, Revisions()
+    # The cut can split only a transaction that had started by `point`, on any leader's clock. The
+    # last write of such a transaction is a group's `ceiling`, and the earliest start gives `floor`.
+    earliest_us = time_us
+    latest_us = time_us + CLOCK_SKEW_US_MAX
+    ceiling = Revisions()
     # An outage can delay the rest of a transaction indefinitely, so the nodes search up to now.
     for group, revision in cut.items():
         async for change in timeline.changes(
@@ -60,10 +65,8 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
                 ceiling.setdefault(group, change.item.mod_revision)
     if not ceiling:
         return _items(timeline, cut, {})
-    floor = {
-        group: one.revision or one.earliest_revision or one.undated_revision
-        for group, one in (await timeline.query_time(earliest_us - CLOCK_SKEW_US_MAX)).items()
-    }
+    results = await timeline.query_time(earliest_us - CLOCK_SKEW_US_MAX)
+    floor = {group: lower_bound(result) for group, result in results.items()}
     if not all(floor.values()):
         raise Compacted(
             f"transactions were running at {point.isoformat()}, and some of their writes may have "
@@ -86,32 +89,39 @@ async def _completion(
 
     These transactions wrote between `floor` and `ceiling`, and have started by `latest_us`.
     """
+    # A unit is included as a whole. It is a transaction's id, or the position of another write.
     included: set[object] = set()
+    # The unit, key and position of each write after the cut, newest first within each group.
     writes: list[tuple[object, bytes, tuple[int, int]]] = []
     changes = partial(timeline.changes, keys_only=True)
     for group, until in ceiling.items():
         async for change in changes(group, after=cut[group], until=until):
             if _started_us(change) <= latest_us:
                 position = group, change.item.mod_revision
-                writes.append((change.author.transaction or position, change.item.key, position))
-    candidates = {transaction for transaction, _, _ in writes}
+                unit = change.author.transaction or position
+                writes.append((unit, change.item.key, position))
+    # A transaction is split if it also has a write up to the cut.
+    candidates = {unit for unit, _, _ in writes}
     for group, after in floor.items():
         async for change in changes(group, after=after, until=cut[group], transactions_only=True):
             if change.author.transaction in candidates:
                 included.add(change.author.transaction)
+    # An included write may depend on the earlier writes to its key, so their units are included
+    # too. Those can write further keys, so the search repeats until it finds no new unit.
     while True:
-        count, later = len(included), Later()
-        for transaction, key, position in writes:
-            # An included write may depend on the earlier writes to its key, so they count too.
-            if transaction in included or key in later:
-                included.add(transaction)
+        count = len(included)
+        later = Later()
+        for unit, key, position in writes:
+            if unit in included or key in later:
+                included.add(unit)
                 later.setdefault(key, position)
         if len(included) == count:
             return later
 
 
 async def get_at(timeline: Timeline, key: bytes, group: int, revision: int) -> Item | None:
-    query, caller = Query(), timeline.caller
+    caller = timeline.caller
+    query = Query()
     query.get.key, query.get.revision = key, revision
     return await caller.query(caller.dispatcher.route(group), query, GET, timeline.timeout)
 
@@ -123,7 +133,8 @@ async def _version(timeline: Timeline, revision: int) -> AsyncIterator[Item]:
 
 
 async def _items(timeline: Timeline, cut: Revisions, later: Later) -> AsyncIterator[Item]:
-    caller, timeout, query = timeline.caller, timeline.timeout, Query()
+    """Yield the items at `cut` in key order, but read the keys of `later` at their revisions."""
+    query = Query()
     query.range.key, query.range.range_end = timeline.key, timeline.range_end
     keys = sorted(later, reverse=True)
 
@@ -132,7 +143,7 @@ async def _items(timeline: Timeline, cut: Revisions, later: Later) -> AsyncItera
         item = await get_at(timeline, key, *later[key])
         return () if item is None else (item,)
 
-    async for page in scan_groups(caller, query, cut, 0, timeout):
+    async for page in scan_groups(timeline.caller, query, cut, 0, timeline.timeout):
         for item in page:
             while keys and keys[-1] <= item.key:
                 for completed in await read_next():

@@ -15,7 +15,7 @@ from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._kv.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
-from kvorum._undo.selection import Selection
+from kvorum._undo.selection import RevertSelection
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.threads import in_daemon_thread
 from kvorum_proto.times import from_microseconds, to_microseconds
@@ -41,7 +41,7 @@ async def read_source(
     caller: Caller,
     source: str | os.PathLike[str] | BinaryIO,
     target: SourceTarget,
-    selection: Selection,
+    selection: RevertSelection,
     progress: ReadProgress | None,
 ) -> BackupState:
     """Return the selected keys of a backup, or those of an archive at the time of `target`."""
@@ -71,7 +71,7 @@ def _is_archive(location: str) -> bool:
 
 
 def _changes_at(
-    location: str, time_us: int, selection: Selection, namespace: bytes
+    location: str, time_us: int, selection: RevertSelection, namespace: bytes
 ) -> list[HistoryEvent]:
     """Return the archived changes of the selected keys that have exactly the time `time_us`."""
     from kvorum._archive.change_search import ChangeSearch
@@ -80,14 +80,17 @@ def _changes_at(
     def matches(key: bytes) -> bool:
         return key.startswith(namespace + selection.stem) and key[len(namespace) :] in selection
 
-    search = ChangeSearch(locate(location, time_us)[0], matches, time_us, time_us)
-    return [one for batch in search.batches() for _, one in batch.changes if one.time_us == time_us]
+    index, _ = locate(location, time_us)
+    changes = []
+    for batch in ChangeSearch(index, matches, time_us, time_us).batches():
+        changes += [change for _, change in batch.changes if change.time_us == time_us]
+    return changes
 
 
 def _preceding(time_us: int, changes: list[HistoryEvent]) -> datetime:
     """Return the last time whose state lacks `changes`, which have the time `time_us`."""
     # An archived state includes a transaction as soon as all its parts are prepared.
-    prepared = (one.author.started_us for one in changes if one.author.started_us)
+    prepared = (change.author.started_us for change in changes if change.author.started_us)
     return from_microseconds(min([time_us, *prepared]) - 1)
 
 
@@ -96,7 +99,7 @@ async def _read_archive(
     location: str,
     point: datetime,
     target: SourceTarget,
-    selection: Selection,
+    selection: RevertSelection,
     progress: ReadProgress | None,
 ) -> BackupState:
     loop = asyncio.get_running_loop()
@@ -113,7 +116,8 @@ async def _read_archive(
         from kvorum._archive.state import archived_state
 
         warnings: list[str] = []
-        to, time_us = point, to_microseconds(point)
+        to = point
+        time_us = to_microseconds(point)
         find_changes = partial(_changes_at, location, time_us, selection, caller.name_prefix)
         if target.is_before:
             to = _preceding(time_us, find_changes())

@@ -38,7 +38,11 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
     if len(timeline.groups) > 1 and timeline.is_recorded:
         # A state includes a whole transaction from its first write in any group.
         search = partial(changes_between, timeline, until_us=time_us, transactions_only=True)
-        named = {one.author.transaction: one.author.started_us async for one in search(time_us - 1)}
+        # The start of each transaction that has a write at exactly this time.
+        named = {
+            change.author.transaction: change.author.started_us
+            async for change in search(time_us - 1)
+        }
         if named:
             started_us = min(time_us, *named.values()) - CLOCK_SKEW_US_MAX
             async for change in search(max(started_us, time_us - LOOKBACK_US)):
@@ -56,7 +60,8 @@ async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
         return
 
     async def get(revision: int) -> Item | None:
-        query, caller = Query(), timeline.caller
+        caller = timeline.caller
+        query = Query()
         query.get.key, query.get.revision = timeline.key, revision
         route = caller.dispatcher.route(timeline.groups[0])
         return await caller.query(route, query, GET, timeline.timeout)
@@ -80,16 +85,20 @@ async def time_of(timeline: Timeline, revision: int) -> datetime | None:
     bounds = await _resolve(timeline, group, 1)
     if not bounds.oldest_us or revision <= bounds.undated_revision:
         return None
-    low, high, found = bounds.oldest_us, bounds.now_us + 1, 0
+    # Find the first time at which the group had reached `revision`.
+    low, high = bounds.oldest_us, bounds.now_us + 1
+    found = 0  # the revision at `high`
     while low < high:
         middle = (low + high) // 2
         reached = (await _resolve(timeline, group, middle)).revision
-        if not reached:
+        if not reached:  # a wrong clock or a compaction
             return None
         if reached < revision:
             low = middle + 1
         else:
-            high, found = middle, reached
+            high = middle
+            found = reached
+    # If the oldest known time is already past `revision`, that revision may be much older.
     may_be_compacted = low == bounds.oldest_us and not bounds.undated_revision and found > revision
     return from_microseconds(low) if found and not may_be_compacted else None
 
@@ -101,7 +110,7 @@ async def changes_between(
     for group in timeline.groups:
         floor = await _resolve(timeline, group, max(1, after_us))
         ceiling = await _resolve(timeline, group, max(1, until_us))
-        after = floor.revision or floor.earliest_revision or floor.undated_revision
+        after = lower_bound(floor)
         until = ceiling.revision or ceiling.latest_revision
         if until <= after:
             continue
@@ -110,6 +119,12 @@ async def changes_between(
         ):
             if after_us < change.time_us <= until_us:
                 yield change
+
+
+def lower_bound(result: TimeResult) -> int:
+    """Return a revision that had been reached at the time of `result`, or 0 if none is known."""
+    # The time is either resolved, or ambiguous after a wrong clock, or before all dated revisions.
+    return result.revision or result.earliest_revision or result.undated_revision
 
 
 async def _resolve(timeline: Timeline, group: int, time_us: int) -> TimeResult:
