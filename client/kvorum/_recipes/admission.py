@@ -1,9 +1,10 @@
 """Limit how many callers of one `Lock` object wait in the cluster.
 
 Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
-limits. The callers beyond `ADMITTED_MAX` wait in the process, in order, and share what the admitted
-callers find: their timeouts start once the lock is known to be taken, and they fail together in an
-outage. A holder does not count as admitted, so a stuck holder cannot block them after a break.
+limits. The callers beyond `ADMITTED_MAX` are *deferred*: they wait in the process, in order, and
+share what the admitted callers find. Their timeouts start once the lock is known to be taken, and
+they fail together in an outage. A holder does not count as admitted, so a stuck holder cannot block
+them after `break_lock`.
 """
 
 import asyncio

@@ -37,10 +37,8 @@ from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch
 
 PARTIES_MAX = 64
-"""The maximum number of clients that can meet at a double barrier.
-
-The txn that releases the clients has one compare and one put per client. Nodes of release 0.2.0
-allow a txn to have 128 compares and operations in total.
+"""The txn that starts a round has one compare and one put per party. Nodes of release 0.2.0 allow a
+txn to have 128 compares and operations in total.
 """
 
 
@@ -192,9 +190,7 @@ class DoubleBarrier:
         return self
 
     async def _enter(self, begin: Begin) -> None:
-        """Register this client at the barrier by creating a key. Wait until the required number of
-        clients has arrived, or until this client's key is deleted.
-        """
+        """Register as a party, and wait until its round starts or its key is deleted."""
         contender = await contend(self._client.leases, self._prefix, ttl_ms=self._ttl_ms)
         try:
             async with aclosing(mirrored(self._client, self._prefix)) as states:
@@ -214,24 +210,20 @@ class DoubleBarrier:
         except BaseException:
             contender.abandon()
             raise
-        self._contender, self._round = contender, state[contender.key]
+        self._contender = contender
+        self._round = state[contender.key]
         contender.on_loss(self._guard.reset(contender.loss))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Let the clients whose keys are listed in `parties` pass this barrier.
-
-        Each waiting client watches its own key, so this method writes a non-empty value to all of
-        these keys in one txn. The txn is retried for as long as this client's lease is valid.
-        `contender` holds that lease.
-        """
+        """Start a round by writing its number to the keys `parties`."""
         batch = CommandBatch()
         txn = batch.submissions.add().txn
         for key in parties:
-            waits = txn.compares.add()
-            waits.key, waits.version = key, 1
+            txn.compares.add(key=key, version=1)  # the key exists and has no round number yet
             put = txn.success.add().put
-            # The value is the round number. This client's token is unique, so it serves as one.
-            put.key, put.value, put.ignore_lease = key, b"%x" % contender.token, True
+            put.key = key
+            put.value = b"%x" % contender.token  # the token is unique, so it can number the round
+            put.ignore_lease = True
 
         async def write() -> None:
             try:
@@ -273,13 +265,7 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of the clients that this client must now release from a barrier.
-
-    The barrier opens when `parties` clients are waiting. The client whose arrival reaches that
-    number releases all of them, including itself. For every other client, the result is empty.
-
-    `own` is this client's key. `state` has all keys of the barrier, which sort in order of arrival.
-    A key with an empty value belongs to a waiting client.
+    """Return the keys of the next round if the key `own` completes it, or else an empty list.
 
     >>> complete(Mirror({b"1": b"1", b"2": b"", b"3": b"", b"4": b""}), b"3", 2)
     [b'2', b'3']

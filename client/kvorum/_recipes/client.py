@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kvorum._recipes.job_schedule import Schedule
 
 
-class Turn:
+class UpdateTurn:
     """The state that is shared by one client's concurrent updates of the same key.
 
     `lock` makes the updates run one at a time. `item` is the result of the latest read or write of
@@ -31,28 +31,18 @@ class Turn:
 
 
 class RecipeClient(KeyValue):
-    """The internal key-value client on which locks, queues and other coordination objects are
-    built.
-
-    It also renews the leases of the coordination objects and stores their shared state.
-    """
+    """The client that recipes use. It also renews their leases and stores their shared state."""
 
     def __init__(self, caller: Caller) -> None:
         super().__init__(caller)
         self.caller = caller
         self.leases = LeaseKeeper(caller)
-        self.turns: WeakValueDictionary[bytes, Turn] = WeakValueDictionary()
-        """The shared state of this client's concurrent `update` calls, by key. An entry has an
-        asyncio lock and the key's last known value. It is removed when the last update of the key
-        ends.
-        """
+        self.turns: WeakValueDictionary[bytes, UpdateTurn] = WeakValueDictionary()
+        """By key. An entry disappears when the last `update` of its key ends."""
         self.holds = Holds()
         self.waiting: set[tuple[bytes, object]] = set()
-        """The lock acquisitions that are in progress, as pairs of the lock's key prefix and the
-        acquiring thread or task.
-
-        This set detects a thread that requests a lock for which it is already waiting, for example
-        from a signal handler. That would deadlock.
+        """The key prefix and the thread or task of each acquisition in progress. A thread would
+        deadlock if it requested a lock for which it is waiting, for example from a signal handler.
         """
         self.failed_tries: dict[bytes, float] = {}
         """When a non-blocking acquisition last failed, by the lock's key prefix."""
@@ -62,7 +52,5 @@ class RecipeClient(KeyValue):
         """The keys of the latest jobs whose blocks were cancelled."""
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
-        """Return the key prefix of the lock, queue or similar object `name` in the client's
-        namespace.
-        """
+        """Return the key prefix of the recipe `name` in the client's namespace."""
         return recipe_prefix(kind, name, self.caller.name_prefix)

@@ -28,12 +28,9 @@ from kvorum_proto.command_pb2 import CommandBatch, PutResult, Range, RangeResult
 T = TypeVar("T")
 
 PAUSE_SECONDS = 0.05
-"""The delay before a client that waits for a lock or similar object retries a failed request. It
-prevents a busy loop when requests fail immediately.
-"""
+"""The delay before a waiter retries a failed request, which prevents a busy loop."""
 TOKEN_DIGITS = 16
-"""The number of hexadecimal digits of the fencing token with which each key in a wait queue ends.
-"""
+"""Each key in a wait queue ends with its fencing token in this many hexadecimal digits."""
 
 
 class Contender:
@@ -62,9 +59,7 @@ class Contender:
         self.key = RecipeKey(written.key)
         self.token = written.revision
         self.seen = seen
-        """The results of the range reads in the txn that added this client to the wait queue. A
-        lock uses them to find the clients that joined the queue earlier.
-        """
+        """The results of the range reads in the txn that created the key."""
         self.depth = 0
         """The number of unreleased holds of a lock that use this entry."""
         self._loss: str | None = None
@@ -143,7 +138,8 @@ async def contend(
 ) -> Contender:
     """Join the queue under `prefix`. The result's `seen` has `reads` as of just before that.
 
-    Raise `NotEmpty` or `Unavailable`. After a failure, the key does not remain.
+    Raise `NotEmpty` if a key exists under one of the prefixes `unless`, or `Unavailable`. After a
+    failure, the key does not remain.
     """
     lease = leases.new_id()
     batch = CommandBatch()
@@ -153,9 +149,13 @@ async def contend(
     for read in reads:
         txn.success.add().range.CopyFrom(read)
     grant = txn.success.add().lease_grant
-    grant.lease, grant.ttl_ms = lease, ttl_ms
+    grant.lease = lease
+    grant.ttl_ms = ttl_ms
     put = txn.success.add().put
-    put.key, put.value, put.lease, put.sequential = prefix, value, lease, True
+    put.key = prefix
+    put.value = value
+    put.lease = lease
+    put.sequential = True
     contender, _ = await send_grant(leases, prefix, batch, lease, ttl_ms)
     return contender
 
@@ -191,7 +191,7 @@ async def send_grant(
                 f"object, because the registration request failed: {error}"
             ) from error
         raise
-    while not response.succeeded:
+    while not response.succeeded:  # find the nested txn that has succeeded
         if not response.results:
             raise NotEmpty
         response = response.results[0].txn
@@ -201,10 +201,9 @@ async def send_grant(
 
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:
-    """Await `step()` and return its result, retrying after outages and stalled transactions.
+    """Return the result of `step`, and retry after outages and stalled transactions.
 
-    Before each attempt, check the lease of `contender`, and return None if that lease may no longer
-    be valid.
+    Return None once the lease of `contender` may no longer be valid.
     """
     while contender.is_held:
         with suppress(Unavailable, DeadlineExceeded, Locked):
@@ -214,9 +213,4 @@ async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> 
 
 
 def participant(key: bytes, value: bytes) -> Participant:
-    """Convert one key and value from the wait queue of a lock or similar object to a `Participant`.
-
-    The end of `key` is the participant's fencing token. `value` is the data that the participant
-    supplied, such as the name of a lock's owner.
-    """
     return Participant(value, int(key[-TOKEN_DIGITS:], 16))

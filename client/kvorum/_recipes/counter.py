@@ -99,16 +99,12 @@ class Counter:
     # All tasks share one `Lock` object, which limits how many of them wait in the cluster.
     @cached_property
     def _lock(self) -> Lock:
-        """The distributed lock that protects each update of this counter in "pessimistic" mode."""
         prefix = self._client.prefix_of("lock", self._name)
         queue = WaitQueue(self._client, prefix, [prefix])
         return Lock(self._client, queue, f"the lock {self._name!r}")
 
     async def _add_locked(self, by: int, timeout: float) -> int:
-        """Add `by` to the counter while holding its lock.
-
-        The write is a compare-and-set, so it is safe even if the lock is lost.
-        """
+        # The write is a compare-and-set, so it is safe even if the lock is lost.
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
         await self._lock._acquire(timeout=timeout)
@@ -198,7 +194,6 @@ class BlockingCounter(Blocking[Counter]):
 
 
 def _number(key: bytes, value: bytes | None) -> int:
-    """Parse the stored `value` of a counter as a decimal integer; return 0 if it is None."""
     if value is None:
         return 0
     if not DECIMAL.fullmatch(value):

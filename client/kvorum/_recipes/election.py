@@ -153,7 +153,8 @@ class Election:
                 leader = _leader(contenders)
                 if is_first or leader != shown:
                     yield leader
-                is_first, shown = False, leader
+                is_first = False
+                shown = leader
 
 
 def _leader(contenders: Mirror) -> Participant | None:

@@ -1,5 +1,7 @@
 """A hold is one acquisition of a lock. This module decides which hold a caller means.
 
+The module `lock` states the rules and defines the terms.
+
 A `Lock` object that threads or tasks share can have several holds: those of readers or permits,
 re-entries, and lost holds whose blocks are still running. Lists of holds are ordered oldest first.
 
@@ -46,17 +48,18 @@ class Hold:
         return self.disowned_at is not None
 
     def is_anonymous(self, caller: Owner) -> bool:
-        """Return whether `caller` may be related to this hold only by the chance of a pool."""
+        """Return whether `caller` may seem related only because a pool has reused a thread."""
         return self.owner.has_left_pool() and not self.owner.shares_generator(caller)
 
     def is_ambiguous(self, caller: Owner) -> bool:
-        """Return whether a pool may have given this hold's thread to a rival, after a loss."""
+        """Return whether `caller` may act for another hold although it has this one's thread."""
         return self.is_anonymous(caller) and self.lock.has_rival(self)
 
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
         """Return whether the owner of this disowned hold makes the call `caller` inside it."""
         # Without a release, the hold lasts until the function that acquired it returns or calls
         # `acquire` again. Until then, its callees may be using values that it read under the lock.
+        # For `acquire`, the innermost function is skipped, because its new call replaces the hold.
         running = caller.functions if is_block else caller.functions[1:]
         return bool(self.owner.functions) and self.owner.functions[0] in running
 
@@ -91,7 +94,8 @@ class LockState:
         neither get a successor's token nor free its lock.
         """
         unreleased = [hold for hold in list(self.holds) if not hold.is_released]
-        return [hold for hold in unreleased if not hold.is_disowned] or unreleased
+        owned = [hold for hold in unreleased if not hold.is_disowned]
+        return owned or unreleased
 
     def releasable(self) -> list[Hold]:
         """Return the holds that an unrelated thread or task may release.
@@ -128,6 +132,7 @@ class LockState:
             return holds
         valid = [hold for hold in holds if hold.contender.is_held]
         lost_count = len(holds) - len(valid)
+        # Each lost hold can account for one release. Only the surplus must come from valid holds.
         ended = valid[: max(0, self.unmatched_releases - lost_count)]
         self.unmatched_releases -= len(ended)
         return ended
@@ -190,7 +195,8 @@ def own_hold(related: Sequence[Hold], caller: Owner) -> Hold | None:
     ]
 
     def rank(hold: Hold) -> tuple[bool, bool]:
-        # The newest hold may belong to a generator that the caller has started and suspended.
+        # Prefer a hold that is not disowned, and then one of the caller's own generator: the newest
+        # hold may belong to another generator that the caller has started and suspended.
         return not hold.is_disowned, hold.owner.generator is caller.generator
 
     return max(own, key=rank, default=None)

@@ -1,9 +1,10 @@
 """List the holders and waiters of locks, semaphores and elections, and break a hold."""
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from itertools import groupby
+from operator import itemgetter
 
 from kvorum._core.results import LEASE_REVOKE, TIME
 from kvorum._errors import InvalidRequest, LeaseNotFound, PermissionDenied
@@ -56,15 +57,19 @@ class LockInfo:
 
 def contenders_of(items: Iterable[Item]) -> dict[bytes, LockInfo]:
     """Describe the keys of wait queues, each queue oldest first. Malformed keys are skipped."""
-    parsed = [(parts, item) for item in items if (parts := _KEY.fullmatch(item.key))]
-    parsed.sort(key=lambda one: one[0].group("kind", "name", "token"))
+    queues: dict[tuple[bytes, bytes], list[tuple[int, str, Item]]] = defaultdict(list)
+    for item in items:
+        if parts := _KEY.fullmatch(item.key):
+            mode = parts["mode"].decode() if parts["mode"] else ""
+            queues[parts["kind"], parts["name"]].append((int(parts["token"], 16), mode, item))
     found = {}
-    for (kind, tagged), queue in groupby(parsed, lambda one: one[0].group("kind", "name")):
+    for (kind, tagged), queue in sorted(queues.items()):
+        # Remove the braces that `recipe_prefix` puts around a name without a hash tag.
         name = tagged[1:-1] if tag_of(tagged) == tagged[1:-1] else tagged
         only_readers = True
-        for index, (parts, item) in enumerate(queue):
-            mode, token = (parts["mode"] or b"").decode(), int(parts["token"], 16)
-            only_readers = only_readers and mode == "read"
+        for index, (token, mode, item) in enumerate(sorted(queue, key=itemgetter(0))):
+            if mode != "read":
+                only_readers = False
             if index == 0 or only_readers:
                 state = "leader" if kind == b"election" else "holding"
             else:
@@ -121,7 +126,7 @@ class _Ages:
 
     async def dated(self, key: bytes, info: LockInfo) -> LockInfo:
         """Return `info` with its age, if that can be determined."""
-        span = await self._at(key, 1)
+        span = await self._at(key, 1)  # a time before the history returns the history's bounds
         low, high = span.oldest_us, span.now_us
         if not 0 < low <= high:
             return info
@@ -132,14 +137,18 @@ class _Ages:
             result = await self._at(key, middle)
             if result.misdated_revision:
                 return info
-            low, high = (middle, high) if result.revision < info.token else (low, middle)
+            if result.revision < info.token:
+                low = middle
+            else:
+                high = middle
         return replace(info, age=(span.now_us - high) / 1e6)
 
     async def _at(self, key: bytes, time_us: int) -> TimeResult:
         caller = self._caller
         group = (await caller.table("locks", self._timeout)).group_of(key)
         if (group, time_us) not in self._results:
-            query, route = Query(), caller.dispatcher.route(group)
+            route = caller.dispatcher.route(group)
+            query = Query()
             query.time.key, query.time.time_us = key, time_us
             self._results[group, time_us] = await caller.query(route, query, TIME, self._timeout)
         return self._results[group, time_us]
@@ -157,7 +166,8 @@ async def break_hold(
     key = next((key for key, info in found.items() if info.token == token), None)
     if key is None:
         return None
-    info, caller = found[key], client.caller
+    info = found[key]
+    caller = client.caller
     if info.state == "waiting":
         raise InvalidRequest(f"token {token} only waits for {name!r}; give the holder's token")
     batch = CommandBatch()

@@ -113,7 +113,9 @@ class Job:
     async def __aenter__(self) -> Self:
         with self._reentry:
             self._taken = await self._deliveries.take(self._timeout)
-        contender, completion = self._taken.contender, self._taken.completion
+        contender = self._taken.contender
+        completion = self._taken.completion
+        # Once a transaction has finished the job, the end of the lease is not a loss.
         lose = self._guard.reset(lambda: None if completion.is_committed else contender.loss())
         contender.on_loss(lambda reason: None if completion.is_committed else lose(reason))
         self._guard.enter()

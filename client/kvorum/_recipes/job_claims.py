@@ -29,7 +29,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query, Result, Submission
 from kvorum_proto.levels import CLAIM_CHAIN_LEVEL
 
-FOLLOWERS = 8
+WATCHERS = 8
 """The number of waiting consumers that watch a queue for new jobs.
 
 Any further consumers sleep until they are near the front of the waiting list, so that a new job
@@ -88,7 +88,8 @@ class Claims:
 
     async def _take_directly(self, timer: TakeTimer) -> Taken | None:
         """Claim a free job with one read and one write. Return None if the caller must register."""
-        client, keys = self._client, self._keys
+        client = self._client
+        keys = self._keys
         seconds = FIRST_READ_SHARE * client.caller.seconds(None)
         try:
             lines = await read_state(
@@ -100,10 +101,13 @@ class Claims:
         if waiting or not jobs:
             return None
         # A consumer that registers from now on is behind this one, so the claim ignores it.
-        batch, lease, txn = CommandBatch(), client.leases.new_id(), None
+        batch = CommandBatch()
+        lease = client.leases.new_id()
         may_chain = client.caller.dispatcher.directory.level >= CLAIM_CHAIN_LEVEL
-        candidates = jobs[: CANDIDATES if may_chain else 1]
+        candidates = jobs[:CANDIDATES] if may_chain else jobs[:1]
+        txn = None
         for job in candidates:
+            # Each claim is the failure branch of the previous one, so at most one succeeds.
             txn = batch.submissions.add().txn if txn is None else txn.failure.add().txn
             self._start_claim(txn, job)
             txn.success.add(lease_grant=wire.LeaseGrant(lease=lease, ttl_ms=self._ttl_ms))
@@ -148,7 +152,7 @@ class Claims:
 
     async def _wait(self, contender: Contender, timer: TakeTimer) -> Taken | None:
         """Wait for the job of `contender`, and claim it. Return None if its key is deleted."""
-        is_first = True
+        is_direct = True  # whether a direct claim would have succeeded too
         while True:
             keys_read = self._keys_read  # other tasks may increase it during the loop
             async with aclosing(
@@ -156,12 +160,13 @@ class Claims:
             ) as mirror:
                 async for lines in mirror:
                     jobs, ahead = match(lines, contender.key)
-                    is_first = is_first and bool(jobs) and not ahead
+                    if ahead or not jobs:
+                        is_direct = False
                     if jobs:
                         timer.pause()
                         taken = await self._claim(contender, jobs[0])
                         if taken is not None:
-                            self._expects_free_job = is_first
+                            self._expects_free_job = is_direct
                             return taken
                         timer.resume()
                     # Events cannot reveal the jobs beyond the keys read, so read again.
@@ -169,7 +174,7 @@ class Claims:
                         break
                     if not jobs:
                         timer.begin()
-                        if len(ahead) >= FOLLOWERS:
+                        if len(ahead) >= WATCHERS:
                             break
                     if contender.key not in lines:
                         return None
@@ -178,14 +183,16 @@ class Claims:
             if len(lines) >= keys_read:
                 self._keys_read = max(self._keys_read, keys_read + keys_read // 2)
             else:
-                # Sleep until the consumer that is `FOLLOWERS` positions ahead has stopped waiting.
+                # Sleep until the consumer that is `WATCHERS` positions ahead has stopped waiting.
                 await until_deleted(
-                    self._client, ahead[-FOLLOWERS], ahead[-FOLLOWERS], lines.revision
+                    self._client, ahead[-WATCHERS], ahead[-WATCHERS], lines.revision
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
         """Replace the key of `contender` with a claim. Return None if that key or `job` is gone."""
-        keys, lease, batch = self._keys, contender.kept_lease.lease, CommandBatch()
+        keys = self._keys
+        lease = contender.kept_lease.lease
+        batch = CommandBatch()
         txn = batch.submissions.add().txn
         self._start_claim(txn, job)
         txn.compares.add(key=contender.key, lease=lease)
@@ -194,18 +201,21 @@ class Claims:
         txn.success.add(put=wire.Put(key=keys.held + job, lease=lease))
         txn.success.add().delete.key = contender.key
         try:
-            answer = await self._client.caller.command_on(keys.job, batch, TXN, None)
+            result = await self._client.caller.command_on(keys.job, batch, TXN, None)
         except (CancelledError, UnknownOutcome):
             self._withdraw([job], lease)
             raise
-        return self._taken(contender, answer.revision, answer.results) if answer.succeeded else None
+        if not result.succeeded:
+            return None
+        return self._taken(contender, result.revision, result.results)
 
     def _withdraw(self, jobs: Sequence[bytes], lease: int) -> None:
         """Undo in the background the claim that `lease` may have on one of `jobs`.
 
         The job was never handed to the application, so its delivery must not count.
         """
-        caller, keys = self._client.caller, self._keys
+        caller = self._client.caller
+        keys = self._keys
         table = caller.dispatcher.table
         if table is None:  # the client was closed or forked
             return
@@ -221,7 +231,8 @@ class Claims:
 
     async def _expects_job(self, contender: Contender) -> bool:
         """Return whether a job is free for `contender`, or a transaction may have added one."""
-        client, keys = self._client, self._keys
+        client = self._client
+        keys = self._keys
         seconds = FIRST_READ_SHARE * client.caller.seconds(None)
         # This range has no keys, but every prepared append locks it.
         query = Query()
@@ -235,7 +246,7 @@ class Claims:
             client, keys.lines, limit=self._keys_read, timeout=seconds, ignores_locks=True
         )
         jobs, ahead = match(lines, contender.key)
-        return bool(jobs) and len(ahead) < FOLLOWERS
+        return bool(jobs) and len(ahead) < WATCHERS
 
     def _start_claim(self, txn: wire.Txn, job: bytes) -> None:
         """Make `txn` require that `job` is free, count the delivery and read the payload."""

@@ -79,7 +79,8 @@ class Deliveries:
 
     async def take(self, timeout: Duration | None) -> Taken:
         """Wait for a job that has a delivery left, and claim it."""
-        caller, policy = self.client.caller, self._policy
+        caller = self.client.caller
+        policy = self._policy
         timer = TakeTimer(None if timeout is None else as_timeout(timeout), caller.seconds(None))
         if policy.is_set:
             await check_level(self.client, "retry_delay and deliveries_max", "take", None)
@@ -112,7 +113,7 @@ class Deliveries:
 
     async def finish(self, taken: Taken) -> bool:
         """Delete a completed job. Return False, and delete nothing, if its claim has been lost."""
-        *stored, _claim = self.keys.of_running(taken.job)
+        *stored, _claim = self.keys.of_running(taken.job)  # the claim is deleted with its lease
         # Keep trying while the lease lasts, because a failure causes another delivery.
         seconds = max(taken.contender.remaining, self.client.caller.seconds(None))
         return await self._end(taken, [Delete(key) for key in stored], seconds)
@@ -147,7 +148,8 @@ class Deliveries:
         A worker that is stopping does not take the job again. A second cancellation therefore comes
         from a time limit around the job's block, and the job must not be delivered indefinitely.
         """
-        cancelled, key = self.client.cancelled_jobs, self.keys.job + taken.job
+        cancelled = self.client.cancelled_jobs
+        key = self.keys.job + taken.job
         is_first = key not in cancelled
         cancelled[key] = None
         if len(cancelled) > CANCELLED_MAX:

@@ -10,8 +10,8 @@ failed/<job>          The job has used its deliveries. Stores its last error.
 payload/<job>         Stores the job's value.
 deliveries/<job>      Stores the number of times the job was claimed.
 
-Every take reads the keys under `line/`, so delayed and failed jobs are outside it. The first two
-kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
+The *line* is the range `line/`. Every take reads it, so delayed and failed jobs are outside it. The
+first two kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
 
 A job in the line has no other keys than in release 0.5, so a consumer of that release can finish
 it. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
@@ -100,7 +100,10 @@ def match(lines: Iterable[bytes], consumer: bytes) -> tuple[list[bytes], list[by
     >>> match(lines, b"consumer/5"), match(lines, b"consumer/7")
     (([b'4'], [b'consumer/3']), ([], [b'consumer/3', b'consumer/5']))
     """
-    ahead, held, jobs = [], set(), []
+    ahead = []
+    held = set()
+    jobs = []
+    # "held" sorts before "job", so all claims are known when the jobs are reached.
     for key in sorted(lines):
         kind, _, token = key.rpartition(b"/")
         if kind.endswith(b"consumer"):

@@ -102,7 +102,8 @@ class Repair:
         A transaction that is adding a job locks the ids from there on. Reads that end before them
         therefore work even if its client has died.
         """
-        caller, key = self.client.caller, self.keys.payload
+        caller = self.client.caller
+        key = self.keys.payload
         group = (await caller.table("scan", self.timeout)).group_of(key)
         staleness_ms = None
         if self.max_staleness is not None:
@@ -167,14 +168,19 @@ class Repair:
             if payload is None:  # it has been finished meanwhile
                 continue
             state: JobState = "waiting"
-            error, due, lease = b"", None, 0
+            error = b""
+            due = None
+            lease = 0
             if failed is not None:
-                state, error = "failed", failed.value
+                state = "failed"
+                error = failed.value
             elif delayed is not None:
-                state, error = "delayed", delayed.value[DIGITS:]
+                state = "delayed"
+                error = delayed.value[DIGITS:]
                 due = int(delayed.value[:DIGITS], 16) / 1000
             elif claim is not None:
-                state, lease = "running", claim.lease
+                state = "running"
+                lease = claim.lease
             deliveries = 0 if counter is None else int(counter.value)
             text = error.decode(errors="replace") or None
             described.append(
@@ -205,7 +211,7 @@ class Repair:
             (found,) = result.results
             delayed = found if isinstance(found, Item) else None
             if revision == (0 if delayed is None else delayed.mod_revision):
-                return False
+                return False  # the assumption was right, so the job is not in `state`
 
     def _conditions(self, job: bytes, state: JobState | None) -> list[Compare]:
         def exists(prefix: RecipeKey) -> Compare:
@@ -229,8 +235,10 @@ class Repair:
 
     async def revive(self, job: bytes) -> bool:
         """Move `job` to the line if it has failed. Return whether it had."""
-        when, then = self._conditions(job, "failed"), self.keys.revive(job)
-        return (await self.client.txn(when=when, then=then, timeout=self.timeout)).succeeded
+        result = await self.client.txn(
+            when=self._conditions(job, "failed"), then=self.keys.revive(job), timeout=self.timeout
+        )
+        return result.succeeded
 
     async def hasten(self, job: bytes) -> bool:
         """Move `job` to the line if it is delayed. Return whether it was."""

@@ -99,7 +99,8 @@ class Schedule:
         try:
             await self._move_due_jobs()
         except KvorumError as error:
-            self._revision, self._due_at = 0, math.inf
+            self._revision = 0
+            self._due_at = math.inf
             log = self._client.caller.environment.log
             log.info("could not check a queue for delayed jobs: %s", type(error).__name__)
         self._checked_at = self._now()
@@ -108,14 +109,16 @@ class Schedule:
         page = await self._read()
         scheduled = [item.key for item in page.items]
         due: list[bytes] = []
-        earliest, due_at = None, math.inf
+        earliest = None
+        due_at = math.inf
         if scheduled:
             now_ms = await leader_time_ms(self._client, self._keys, None)
             for key in scheduled:
                 due_time = key.removeprefix(self._keys.later)[:DIGITS]
                 remaining_ms = int(due_time, 16) - now_ms
                 if remaining_ms > 0:
-                    earliest, due_at = key, self._now() + remaining_ms / 1000
+                    earliest = key
+                    due_at = self._now() + remaining_ms / 1000
                     break
                 due.append(key)
         if due:
@@ -126,10 +129,13 @@ class Schedule:
             else:
                 # Another client was faster, or the next page may have more due jobs.
                 due_at = self._now()
-        self._revision, self._earliest, self._due_at = page.revision, earliest, due_at
+        self._revision = page.revision
+        self._earliest = earliest
+        self._due_at = due_at
 
     async def _read(self) -> ScanResult:
-        caller, later = self._client.caller, self._keys.later
+        caller = self._client.caller
+        later = self._keys.later
         query = Query()
         query.range.key, query.range.range_end = later, prefix_end(later)
         query.range.limit = self._moves_max
@@ -140,10 +146,11 @@ class Schedule:
     async def _move(self, due: list[bytes]) -> bool:
         """Move the jobs with the keys `due`. Return False if none was moved."""
         keys = self._keys
-        exist = [Field("version", keys.later + key.removeprefix(keys.later)) > 0 for key in due]
+        exist = []
         moves = []
         for key in due:
             due_time, _, job = key.removeprefix(keys.later).partition(b"/")
+            exist.append(Field("version", keys.later_key(job, due_time)) > 0)
             moves += keys.promote(job, due_time)
         batch = CommandBatch()
         write_txn(batch.submissions.add().txn, Txn(when=exist, then=moves))

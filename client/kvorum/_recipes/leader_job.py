@@ -15,9 +15,7 @@ from kvorum._types import Bytes
 T = TypeVar("T")
 
 PAUSE_SECONDS = 0.5
-"""The delay before a client rejoins an election after an outage or after losing its leadership. The
-delay gives another candidate time to take over.
-"""
+"""The delay before a client campaigns again, which gives another candidate time to take over."""
 
 STOP_POLL_SECONDS = 0.1
 
@@ -39,7 +37,8 @@ async def run_while_leading(
     `stop` is set, return None instead of campaigning.
     """
     while not stop.is_set():
-        leadership, has_started = election.campaign(value), False
+        leadership = election.campaign(value)
+        has_started = False
         try:
             async with AsyncExitStack() as stack:
                 if not await _finishes_before(stop, stack.enter_async_context(leadership)):
@@ -47,11 +46,12 @@ async def run_while_leading(
                 has_started = True
                 return await _run_in_own_task(function, leadership)
         except Exception as error:  # raised again unless it is an outage or the loss
-            # While the function leads, a lost lock or lease is another one that it has acquired.
+            # If the leadership is intact, a loss concerns another lock or lease that the function
+            # has acquired. That is the function's own error.
             is_leading = has_started and not leadership.lost.is_set()
             errors = _ungrouped(error)
             expected = OUTAGES if is_leading else OUTAGES + LOSSES
-            if not all(isinstance(one, expected) for one in errors):
+            if not all(isinstance(leaf, expected) for leaf in errors):
                 raise
             _log.warning("campaigning again in %r: %s", election, errors[0])
         await asyncio.sleep(PAUSE_SECONDS)
@@ -100,7 +100,7 @@ async def _run_in_own_task(
         try:
             await task
         except Exception as error:  # raised again unless it is an outage or a loss
-            if not all(isinstance(one, OUTAGES + LOSSES) for one in _ungrouped(error)):
+            if not all(isinstance(leaf, OUTAGES + LOSSES) for leaf in _ungrouped(error)):
                 raise
         raise
     return task.result()

@@ -5,7 +5,29 @@ than `ttl` may keep acting after its lock has expired. The client therefore repo
 another client can acquire the lock (see `guard`), and gives every holder a fencing token (see
 `fencing`).
 
-A `Lock` is a name and its options. Each acquisition has its own state (see `hold`).
+A `Lock` is a name and its options. Each acquisition is a *hold* with its own state (see `hold`).
+Threads and tasks can share a `Lock`, so each call must first find the hold that it refers to. The
+invariant is that a caller whose hold was lost never gets the token of its successor, and never
+releases the successor's hold. The first rule that applies to a caller decides:
+
+1. It *owns* a hold if it runs in the generator that acquired the hold, or in the same thread or
+   task with a context that records the hold. Only an owner can re-enter, and gets True from
+   `owned`.
+2. It has *inherited* a hold if its context is a copy of the owner's, as in a child task. It can
+   use that hold's token and fence, and can release a hold that came from `acquire`.
+3. Otherwise it is *unrelated*. The properties describe the oldest hold, which after a loss is the
+   lost one. Its releases are counted, and end a valid hold only once they outnumber the lost ones.
+   It gets a fence only in the cases that `_borrow` accepts.
+
+There are three special cases:
+
+* A block in a generator returns a copy of the `Lock` that is *pinned* to the block's hold. The
+  copy's properties describe that hold for every caller.
+* A lost hold is *disowned* once `owned` has reported the loss. Its owner may then acquire the lock
+  again without a release.
+* While a lost and a valid hold coexist, one that has outlived its call in a thread pool is
+  *ambiguous*. Its thread may be serving either holder, so rules 1 and 2 ignore it. Only a
+  reentrant lock can still be re-entered from that thread.
 """
 
 import asyncio
@@ -170,7 +192,8 @@ class Lock:
             raise self._not_held()
         caller = Owner.of_caller()
         hold = self._pinned or inherited_hold(self._related(caller), caller)
-        hold = hold or self._borrow(caller)
+        if hold is None:
+            hold = self._borrow(caller)
         if hold is None or hold.is_released or not hold.contender.is_held:
             reason = hold.contender.loss() if hold else None
             raise LockLost(
@@ -296,7 +319,10 @@ class Lock:
         try:
             contender = self._reenter(caller, is_block=is_block)
             if contender is None:
-                contender = await (self._wait(caller, timeout) if blocking else self._join(None))
+                if blocking:
+                    contender = await self._wait(caller, timeout)
+                else:
+                    contender = await self._join(None)
         finally:
             if contender is None:
                 caller.retire()
@@ -324,6 +350,8 @@ class Lock:
         outer = self._own_under(self._queue.prefix, caller)
         if outer is None:
             return None
+        # A lock that is not reentrant continues only to raise `LockLost` for an unreported loss of
+        # this object. In all other cases, the caller joins the wait queue.
         if not self._reentrant and (outer.lock is not self._state or outer.is_disowned):
             return None
         if outer.is_disowned and not outer.encloses(caller, is_block=is_block):
@@ -385,6 +413,7 @@ class Lock:
         return await self._queue.first(ttl_ms=self._ttl_ms, value=label, begin=begin)
 
     def _guard_for(self, contender: Contender, caller: Owner) -> LossGuard:
+        """Return the outer hold's guard for a re-entry. Otherwise record a new acquisition."""
         for outer in self._related(caller):
             if outer.contender is contender:
                 return outer.guard
@@ -426,13 +455,17 @@ class Lock:
         caller = Owner.of_caller()
         related = self._related(caller)
         acquired = [hold for hold in related if not (hold.is_block or hold.is_disowned)]
+        # An owner ends its `acquire` before its block or its disowned hold. A child task must not
+        # end its parent's block, so only a hold from `acquire` is inherited here.
         hold = own_hold(acquired, caller) or own_hold(related, caller)
-        hold = hold or inherited_hold(acquired, caller)
+        if hold is None:
+            hold = inherited_hold(acquired, caller)
         if hold is not None:
             if hold.is_block:
                 hold.guard.exit(None)
             await self._release(hold)
         elif releasable := self._state.releasable():
+            # The caller is unrelated, so `match_releases` decides which hold ends, and when.
             self._warn_if_ambiguous(releasable[self._state.unmatched_releases :])
             self._state.unmatched_releases += 1
             await self._release()
@@ -516,11 +549,12 @@ class Lock:
         self._client.caller.connections.check_loop()
         candidates = self._exiting(Owner.of_caller())
         unreleased = [hold for hold in candidates if not hold.is_released]
-        if len({hold.contender.is_held for hold in unreleased}) > 1:
+        has_lost_and_valid = len({hold.contender.is_held for hold in unreleased}) > 1
+        if has_lost_and_valid:
             loss = await self._exit_after_loss(unreleased)
             return None if error else loss
         hold = next(iter(candidates), None)
-        if hold is not None and hold.is_released:
+        if hold is not None and hold.is_released:  # `release` was called inside the block
             self._client.holds.remove(hold)
             hold = hold.successor
         if hold is None or hold.is_released:
@@ -548,11 +582,13 @@ class Lock:
     # --- The caller's hold ---
 
     def _related(self, caller: Owner) -> list[Hold]:
+        """Return the unreleased holds of this object that `caller` owns or has inherited."""
         holds = self._client.holds.related(caller)
         holds = [hold for hold in holds if hold.lock is self._state and not hold.is_released]
         return [hold for hold in holds if not hold.is_ambiguous(caller)]
 
     def _related_blocks(self, caller: Owner) -> list[Hold]:
+        """Like `_related`, but return only blocks, including those that have released the lock."""
         holds = self._client.holds.related(caller)
         blocks = [hold for hold in holds if hold.lock is self._state and hold.is_block]
         return [hold for hold in blocks if hold.is_released or not hold.is_ambiguous(caller)]
@@ -575,6 +611,8 @@ class Lock:
             return [own]
         if blocks:
             return blocks[-1:]
+        # The caller is unrelated. A block that an `ExitStack` has entered is probably exited by a
+        # stack too, and one that was entered directly is exited directly.
         blocks = [hold for hold in self._state.holds if hold.is_block]
         alike = [hold for hold in blocks if hold.owner.uses_stack == caller.uses_stack]
         candidates = alike or blocks or self._state.claimed()
@@ -594,7 +632,7 @@ class Lock:
         holds = self._state.claimed()
         if not holds:
             return None
-        if self._state.acquisitions == 1:
+        if self._state.acquisitions == 1:  # there is no other holder that the caller could mean
             return holds[0]
         # A write that has outlived its block must not borrow the hold of the next thread or task.
         remedy = "let it pass lock.fence, or in a generator yield the value after 'as'"
@@ -604,7 +642,8 @@ class Lock:
                 f"{self._name} is held by another thread or task, so nothing was written; to write "
                 f"for that holder, {remedy}"
             )
-        # Released programs rely on this case, although in a pool the thread matches by chance.
+        # Programs for earlier releases rely on this case, although a pool's thread may match by
+        # chance.
         warn_application(
             f"this thread acquired {self._name} in another context, possibly for another request; "
             f"to write for the right holder, {remedy}"

@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class RecipeMethods(KeyValue):
-    """The methods of `AsyncClient` that create locks, queues and other coordination objects."""
+    """Recipe methods of `AsyncClient`."""
 
     @cached_property
     def _recipes(self) -> RecipeClient:

@@ -23,9 +23,7 @@ PAUSE_SECONDS = 0.05
 
 
 class Mirror(dict[bytes, bytes]):
-    """An in-memory copy of a key range, as a dict from key to value. The `revision` attribute is
-    the revision that the copy reflects. The range must fit in memory.
-    """
+    """The keys and values of a range at `revision`."""
 
     revision = 0
 
@@ -38,9 +36,9 @@ async def read_state(
     timeout: Duration | None = None,
     ignores_locks: bool = False,
 ) -> Mirror:
-    """Read the keys under `prefix` and their values, all at one revision. `limit` is the maximum
-    number of keys; 0 means no limit. With `ignores_locks`, do not wait for transactions that are
-    committing.
+    """Read up to `limit` keys under `prefix` at one revision; 0 means no limit.
+
+    With `ignores_locks`, do not wait for transactions that are committing.
     """
     while True:
         with suppress(Compacted):  # compacted between two pages; restart
@@ -59,7 +57,8 @@ async def _read(
 
     async def read_page(group: int, query: Query) -> ScanResult:
         page = await caller.query(caller.dispatcher.route(group), query, RANGE, timeout)
-        mirror.revision = mirror.revision or page.revision
+        if not mirror.revision:
+            mirror.revision = page.revision
         return page
 
     table = await caller.table("scan", timeout)
@@ -98,12 +97,8 @@ async def mirrored(
 
 
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
-    """Create a watch on the key range `[start, end)`. While no events arrive, the watch
-    periodically checks that the node that serves it is not lagging behind the Raft leader.
-
-    A lagging node would otherwise delay a client that waits for a lock or job.
-    """
     watch = client.watch(start=RecipeKey(start), end=RecipeKey(end), **options)
+    # A node that lags behind its leader would delay a waiter, so a silent watch checks for that.
     watch.checks_silence = True
     return watch
 
@@ -121,12 +116,12 @@ async def _reread(
 async def until_deleted(
     client: RecipeClient, first: bytes, last: bytes, revision: int, *, count: int = 1
 ) -> bool:
-    """Wait for deletions in the key range `[first, last]`, and return True once there have been
-    `count` of them. Only deletions after `revision` are counted.
+    """Wait for `count` deletions in `[first, last]` after `revision`, and return True.
 
     Return False if the history was compacted; the caller must then read the range again.
     """
-    end, begin = last + b"\x00", revision + 1
+    end = last + b"\x00"
+    begin = revision + 1
     with suppress(Compacted):
         async with _watch(client, first, end, from_revision=begin, only="delete") as watch:
             async for _ in watch:

@@ -21,7 +21,7 @@ from kvorum._io.loop_thread import current_owner
 from kvorum._io.tracing import traced
 from kvorum._kv.key_value import exchange, is_unchanged
 from kvorum._operations import as_bytes, as_key
-from kvorum._recipes.client import RecipeClient, Turn
+from kvorum._recipes.client import RecipeClient, UpdateTurn
 from kvorum._types import Bytes, Duration, Item, MaybeNone
 from kvorum_proto.command_pb2 import Put
 
@@ -93,7 +93,7 @@ class Optimistic:
         """
         started_at = asyncio.get_running_loop().time()
         budget = CommitBudget(self._client.caller.seconds(timeout))
-        turn = self._client.turns.setdefault(self._key, Turn())
+        turn = self._client.turns.setdefault(self._key, UpdateTurn())
         owner = current_owner()
         if turn.owner is owner:
             raise InvalidRequest(
@@ -113,9 +113,10 @@ class Optimistic:
             turn.lock.release()
 
     async def _update(
-        self, turn: Turn, function: Change, started_at: float, budget: CommitBudget
+        self, turn: UpdateTurn, function: Change, started_at: float, budget: CommitBudget
     ) -> Item | None:
-        loop, deadline = asyncio.get_running_loop(), budget.deadline
+        loop = asyncio.get_running_loop()
+        deadline = budget.deadline
         for attempt in range(self._attempts_max):
             if attempt:
                 await self._client.caller.back_off(attempt, self._remaining(deadline))
@@ -141,21 +142,18 @@ class Optimistic:
             last.current,
         )
 
-    async def _read(self, turn: Turn, deadline: float) -> None:
+    async def _read(self, turn: UpdateTurn, deadline: float) -> None:
         now = asyncio.get_running_loop().time()
         turn.item = await self._client.get(self._key, timeout=self._remaining(deadline))
         turn.since = now
 
-    async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Write `value` to `self._key` with a compare-and-set, and return the new `Item`. The key
-        keeps its lease.
-
-        `turn.item` is the last known state of the key. Raise `Conflict` if the key no longer has
-        that state.
-        """
-        item, now = turn.item, asyncio.get_running_loop().time()
+    async def _write(self, turn: UpdateTurn, value: bytes, deadline: float) -> Item:
+        """Write `value` and keep the lease, or raise `Conflict` if `turn.item` is outdated."""
+        item = turn.item
+        now = asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease
-        condition, timeout = is_unchanged(self._key, item), self._remaining(deadline)
+        condition = is_unchanged(self._key, item)
+        timeout = self._remaining(deadline)
         self._attempts += 1
         try:
             put = Put(key=self._key, value=value, ignore_lease=bool(lease))
@@ -163,9 +161,13 @@ class Optimistic:
         except Conflict:
             self._conflicts += 1
             raise
-        created, version = (revision, 0) if item is None else (item.create_revision, item.version)
-        written = Item(self._key, value, created, revision, version + 1, lease)
-        turn.item, turn.since = written, now
+        if item is None:
+            written = Item(self._key, value, revision, revision, 1, lease)
+        else:
+            version = item.version + 1
+            written = Item(self._key, value, item.create_revision, revision, version, lease)
+        turn.item = written
+        turn.since = now
         return written
 
     def _remaining(self, deadline: float) -> float:

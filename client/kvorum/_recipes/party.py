@@ -31,14 +31,11 @@ from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._types import Bytes, Duration, Participant
 
 RETRY_SHARE = 0.1
-"""The delay between a client's attempts to rejoin a `Party` (a group of live clients), as a
-fraction of the TTL of the client's lease.
-"""
+"""The delay between attempts to rejoin, as a fraction of the TTL."""
 
 
 class Presence:
-    """A client's membership in a `Party`, which is a group of live clients. It lasts for the
-    duration of an `async with` block.
+    """A client's membership in a `Party` for the duration of an `async with` block.
 
     Created by `Party.join`; do not construct it directly. If its lease expires, it rejoins
     automatically.
@@ -103,9 +100,7 @@ class Presence:
         )
 
     async def _rejoin(self) -> None:
-        """Rejoin the `Party` (a group of live clients) whenever this client's membership lease is
-        lost. Retry until the client is closed.
-        """
+        """Rejoin whenever the lease is lost, until the client is closed."""
         while True:
             await asyncio.wait([self._taken().ended])
             try:
@@ -141,8 +136,7 @@ class Party:
         return f"<Party {self._name!r}>"
 
     def join(self, value: Bytes = "") -> Presence:
-        """Return an async context manager that registers this client as a member of the `Party` (a
-        group of live clients) while its block runs.
+        """Return a context manager that makes this client a member while its block runs.
 
         Args:
             value: The value that other clients see, such as an address.
@@ -159,7 +153,7 @@ class Party:
         return Presence(self._client, self._prefix, as_bytes(value, "value"), self._ttl_ms)
 
     async def members(self, *, timeout: Duration | None = None) -> tuple[Participant, ...]:
-        """List the current members of this `Party` (a group of live clients).
+        """List the current members.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
@@ -174,8 +168,7 @@ class Party:
         return _members(await read_state(self._client, self._prefix, timeout=timeout))
 
     async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
-        """Iterate over snapshots of the members of this `Party` (a group of live clients): first
-        the current members, then a new snapshot after each change.
+        """Iterate over the list of members as it changes.
 
         Yields:
             The current members, then the members after each join or leave.

@@ -105,19 +105,16 @@ class View(Mapping[bytes, Item]):
             follower.result()
 
     async def _load(self, staleness_ms_max: int | None) -> None:
-        """Read the view's whole key range from the cluster, then replace the cached items."""
         watch = self._make_watch()
         watch._staleness_ms_max = staleness_ms_max
         items: dict[bytes, Item] = {}
         async for event in watch.present():
             _apply(items, event)
-        self._watch, self._items = watch, items
+        self._watch = watch
+        self._items = items
         self._notify()
 
     async def _follow(self) -> None:
-        """Keep the view's cached items up to date by applying watch events. If the required events
-        were compacted, read the whole key range again.
-        """
         try:
             while not self._is_closed:
                 try:
@@ -199,7 +196,7 @@ class View(Mapping[bytes, Item]):
     async def wait_for(
         self, revision: int | None = None, *, timeout: Duration | None = None
     ) -> None:
-        """Wait until this view (a local copy of keys) includes all changes up to a revision.
+        """Wait until this view includes all changes up to a revision.
 
         Args:
             revision: The revision, such as that of a write. By default, wait for all writes that
@@ -244,6 +241,7 @@ class View(Mapping[bytes, Item]):
         else:
             wanted = dict.fromkeys(groups, revision)
         pause = 0.0
+        # A place is the next revision that the watch will deliver.
         while any(self._watch.places[group] <= last for group, last in wanted.items()):
             if self._error is not None:
                 raise self._error

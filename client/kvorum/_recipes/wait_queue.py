@@ -52,7 +52,7 @@ class WaitQueue:
         self.prefix = prefix
         self._behind = behind
         self._capacity = capacity
-        self._known = 2 * capacity - 1
+        self._watched_max = 2 * capacity - 1
 
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
@@ -65,7 +65,8 @@ class WaitQueue:
         if begin is not None:
             return await self._join(ttl_ms, value, begin)
         # A read is cheaper than a failed write, but would add a round trip to a free lock.
-        failed, now = self._client.failed_tries, self._client.leases.now()
+        failed = self._client.failed_tries
+        now = self._client.leases.now()
         is_probably_held = now - failed.get(self.prefix, -inf) < RECENT_SECONDS
         if not (is_probably_held and await self.is_full(None)):
             with suppress(NotEmpty):
@@ -78,8 +79,11 @@ class WaitQueue:
         return None
 
     async def _join(self, ttl_ms: int, value: bytes, begin: Begin | None) -> Contender | None:
-        leases, unless = self._client.leases, () if begin else self.excluded_by
-        reads = [] if unless else self._newest(self._known)
+        leases = self._client.leases
+        # A caller that will not wait joins only an empty queue, and then has no keys ahead to read.
+        # That condition cannot express a free permit, so a semaphore's caller joins and leaves.
+        unless = () if begin else self.excluded_by
+        reads = [] if unless else self._newest(self._watched_max)
         while True:
             contender = await contend(
                 leases, self.prefix, ttl_ms=ttl_ms, value=value, reads=reads, unless=unless
@@ -102,9 +106,7 @@ class WaitQueue:
         return [_nearest(prefix, prefix_end(prefix), limit) for prefix in self._behind]
 
     async def head(self, timeout: Duration | None) -> Participant | None:
-        """Return the client that holds the lock, which is the first one in the wait queue. Return
-        None if the queue is empty.
-        """
+        """Return the first client in the queue, or None if it is empty."""
         mirrors = [
             await read_state(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
             for prefix in dict.fromkeys((self.prefix, *self._behind))
@@ -133,13 +135,9 @@ class WaitQueue:
         return self._behind if self._capacity == 1 else ()
 
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
-        """Return the keys of the clients that are directly ahead of this client in the wait queue
-        of a lock or semaphore. The keys are extracted from `pages`, a list of range read results.
-
-        Raise `LimitExceeded` if a node truncated the results to fewer keys than the semaphore has
-        permits. The client then cannot tell whether a permit is free.
-        """
+        """Return the keys in `pages`, which are those directly ahead of a contender."""
         ahead = [item.key for page in pages for item in page.items]
+        # A truncated page with fewer keys than permits does not show whether a permit is free.
         if len(ahead) < self._capacity and any(page.next_key for page in pages):
             raise LimitExceeded(
                 "the server option scan_page_keys_max is too small for a semaphore with "
@@ -149,29 +147,20 @@ class WaitQueue:
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
-        """Wait in the queue of a lock or semaphore until it is this client's turn, or until its
-        lease is lost.
-
-        `contender` is the client's entry in the queue. `ahead` has the keys of the entries in front
-        of it.
-        """
+        """Wait for the turn of `contender` behind the keys `ahead`, or until its lease is lost."""
         revision = contender.token
         while len(ahead) >= self._capacity:
-            await self._until_left(ahead[: self._known], revision, contender)
+            await self._until_left(ahead[: self._watched_max], revision, contender)
             found = await while_held(contender, lambda: self._read_predecessors(contender))
             if found is None:
                 return
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until enough clients have left the wait queue that this client may get the lock or a
-        semaphore permit. Return early if this client loses its lease.
-
-        `ahead` has the keys of the clients in front of this client, as read at `revision`.
-        `contender` is this client's own entry in the queue.
-        """
+        """Wait until the deletions after `revision` may admit `contender`, or its lease is lost."""
         # After this number of deletions, fewer keys of `ahead` remain than there are permits.
         count = len(ahead) - self._capacity + 1
+        # The keys are listed nearest first, so the last one starts the range.
         departure = asyncio.ensure_future(
             until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
         )
@@ -188,14 +177,15 @@ class WaitQueue:
         `contender` as lost if its key is gone.
         """
         token = contender.key[len(self.prefix) :]
-        reads = [_nearest(prefix, prefix + token, self._known) for prefix in self._behind]
+        reads = [_nearest(prefix, prefix + token, self._watched_max) for prefix in self._behind]
         reads.append(_nearest(contender.key, b"", 1))
         # No key can appear ahead of an existing one. Any state since the registration can therefore
         # prove that the wait is over, even that of a deposed leader.
         for consistency in (Query.OPTIMISTIC, Query.LINEARIZABLE):
             queries = [Query(range=read, consistency=consistency) for read in reads]
             *pages, own = await self._read(queries, None)
-            ahead, revision = self._ahead(pages), min(page.revision for page in pages)
+            ahead = self._ahead(pages)
+            revision = min(page.revision for page in pages)
             if own.items and revision >= contender.token and len(ahead) < self._capacity:
                 break
         if not own.items:
@@ -204,7 +194,5 @@ class WaitQueue:
 
 
 def _nearest(start: bytes, end: bytes, limit: int) -> Range:
-    """Return a range request for the `limit` highest keys in `[start, end)`, in descending order
-    and without values.
-    """
+    """Return a read of the `limit` highest keys in `[start, end)`, in descending order."""
     return Range(key=start, range_end=end, limit=limit, reverse=True, keys_only=True)

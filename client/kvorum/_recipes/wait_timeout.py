@@ -13,24 +13,17 @@ from kvorum._operations import as_timeout
 from kvorum._types import Duration
 
 Begin = Callable[[], None]
-"""The type of the callback that starts the timer of `wait_timeout`. Only the first call has an
-effect.
-"""
+"""Starts the timer of `wait_timeout`. Only the first call has an effect."""
 
 
 @asynccontextmanager
 async def wait_timeout(
     timeout: Duration | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Return a context manager that limits the time spent waiting for other clients.
+    """Yield a function that starts the timer. The block calls it when it has to wait.
 
-    The context manager yields a function that starts the timer. The enclosed code must call that
-    function when it has to wait, for example because a lock is held.
-
-    Args:
-        timeout: The seconds after which the enclosed code is cancelled; None means no limit.
-        error: The exception class to raise when the time is up.
-        message: The reason for the error text, such as "no job arrived in 'mail'".
+    After `timeout`, cancel the block and raise `error`. `message` is the reason in the error's
+    text, such as "the barrier 'start' stayed closed".
     """
     seconds = None if timeout is None else as_timeout(timeout)
     try:

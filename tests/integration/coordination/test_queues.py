@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient, Client, DeadlineExceeded, InvalidRequest, LeaseLost
-from kvorum._recipes.job_claims import FOLLOWERS, KEYS_READ
+from kvorum._recipes.job_claims import KEYS_READ, WATCHERS
 from kvorum._recipes.queue import Queue
 from tests.kit.cluster import (
     Cluster,
@@ -85,7 +85,7 @@ async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: Async
 
     async with cluster.client() as other:
         queue = kv.queue("idle")
-        consumers = 2 * FOLLOWERS + 3
+        consumers = 2 * WATCHERS + 3
         done: list[int] = []
 
         async def consume(client: AsyncClient) -> None:
@@ -100,14 +100,14 @@ async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: Async
             return len(await kv.leases()) == consumers
 
         await eventually(all_wait, "all consumers are waiting")
-        for number in range(FOLLOWERS):
+        for number in range(WATCHERS):
             await queue.put(str(number))
 
         async def some_are_done() -> bool:
-            return len(done) == FOLLOWERS
+            return len(done) == WATCHERS
 
         await eventually(some_are_done, "each job has woken a consumer")
-        await queue.put_many(str(number) for number in range(FOLLOWERS, consumers))
+        await queue.put_many(str(number) for number in range(WATCHERS, consumers))
         await asyncio.gather(*tasks)
         assert sorted(done) == list(range(consumers))
         assert await kv.leases() == (), "no leases may remain"
@@ -211,10 +211,10 @@ async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: Asy
         busy, shared = kv.queue("shared"), other.queue("shared")
         jobs = 2 * KEYS_READ
         await busy.put_many(map(str, range(jobs)))
-        taken = [busy.take() for _ in range(jobs - FOLLOWERS)]
+        taken = [busy.take() for _ in range(jobs - WATCHERS)]
         for job in taken:
             await job.__aenter__()
-        workers = [shared.take() for _ in range(FOLLOWERS)]
+        workers = [shared.take() for _ in range(WATCHERS)]
         async with asyncio.timeout(20):
             await asyncio.gather(*(job.__aenter__() for job in workers))
         assert len({job.id for job in taken + workers}) == jobs
