@@ -98,7 +98,7 @@ async def _completion(
         async for change in changes(group, after=cut[group], until=until):
             if _started_us(change) <= latest_us:
                 position = group, change.item.mod_revision
-                unit = change.author.transaction or position
+                unit: object = change.author.transaction or position
                 writes.append((unit, change.item.key, position))
     # A transaction is split if it also has a write up to the cut.
     candidates = {unit for unit, _, _ in writes}
