@@ -57,7 +57,8 @@ class Cursor:
     def pin(self) -> None:
         """Create ``iterator``, which few scans need. The engine must call this before a write."""
         if self._create is not None:
-            self.iterator, self._create = self._create(), None
+            self.iterator = self._create()
+            self._create = None
 
     def release(self) -> None:
         """Free the iterators, which would otherwise keep the database open. Call at most once."""
@@ -77,9 +78,7 @@ class Cursor:
             raise self._fail(error) from error
 
     def hit_tombstone_limit(self) -> bool:
-        """Return whether the RocksDB iterator ``self.limited`` stopped early because it encountered
-        too many consecutive deleted keys (tombstones).
-        """
+        """Return whether ``limited`` stopped because of too many consecutive tombstones."""
         try:
             self.limited.status()
         except Exception as error:
@@ -90,9 +89,7 @@ class Cursor:
 
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield the rows from `start` to the upper bound of `cursor`, skipping the gaps from
-    `present`.
-    """
+    """Yield the rows in [start, cursor.bound), skipping the gaps that `present` returns."""
     # Never keep an iterator in a local variable. Closing the engine must free all iterators, even
     # while this generator is suspended, and the engine can free only those in the cursor.
     while True:
@@ -123,14 +120,14 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
 
 
 def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield (key, value) pairs in descending key order. The scan covers the keys from `start`
-    (inclusive) to ``cursor.bound`` (exclusive).
-    """
+    """Yield the rows in [start, cursor.bound) in descending key order."""
     end = cursor.bound
     while start < end:
         gaps = present()
-        if gaps is not None and (end := gaps.backwards(end)) <= start:
-            return
+        if gaps is not None:
+            end = gaps.backwards(end)
+            if end <= start:
+                return
         _seek_before(cursor.limited, end)
         while cursor.limited.valid():
             end = cursor.limited.key()
@@ -154,9 +151,7 @@ def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[R
 
 
 def _end_of_last(cursor: Cursor, start: bytes, end: bytes) -> bytes:
-    """Return an exclusive upper bound for the keys stored in [start, end): the largest such key
-    with a zero byte appended. Return `start` if the range has no keys.
-    """
+    """Return the successor of the largest key in [start, end), or `start` if there is none."""
     # The reverse seek below finds the largest key. In an empty range, it would continue past
     # `start` through all earlier tombstones, because lower bounds on iterators do not work in
     # rocksdict. A forward seek therefore checks first that the range has a key.
@@ -178,12 +173,11 @@ def _seek_before(iterator: RdictIter, end: bytes) -> None:
 
 
 def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
-    """Yield the (key, value) pairs in [start, end), using a `cursor` that other scans also use. If
-    another scan moves the cursor, this scan seeks back to its own position before it continues.
-    """
+    """Yield the rows in [start, end). Other reads may move `cursor` between two rows."""
     _seek(cursor, end if reverse else start, reverse, past=reverse)
     while cursor.iterator.valid():
-        moves, key = cursor.moves, cursor.iterator.key()
+        moves = cursor.moves
+        key = cursor.iterator.key()
         if not start <= key < end:
             return
         yield key, cursor.iterator.value()

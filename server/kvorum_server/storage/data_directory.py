@@ -46,9 +46,7 @@ IDENTITY_FILE = "identity.txt"
 ENGINE_FILE = "CURRENT"
 """A file that every RocksDB directory contains."""
 DISK_FILE = "lost+found"
-"""The name of a directory that even a newly formatted file system contains. It is ignored when
-checking whether RocksDB's directory is empty.
-"""
+"""A directory that even a new file system contains, so it does not count as content."""
 
 _OWNER = re.compile(r"[0-9a-f]{16}")
 _QUARANTINE = re.compile(r"quarantine-([1-9][0-9]{0,8})")
@@ -80,9 +78,8 @@ def open_log(
 ) -> OpenLog:
     """Open the write-ahead log in the data directory `data`.
 
-    `may_join` is true if this node knows other nodes to join. In that case, a corrupt log is moved
-    to a quarantine directory with the node's other data, and an empty log is started. If `may_join`
-    is false, a corrupt log is left in place and WalDamage is raised.
+    If the log is corrupt and the node knows other nodes (`may_join`), quarantine its data and start
+    an empty log. Without `may_join`, leave the log in place and raise WalDamage.
 
     Other failures raise DiskTooFull or another StorageError.
     """
@@ -112,8 +109,7 @@ def replace_log(
     segment_bytes: int,
     new_identity: Callable[[], int],
 ) -> OpenLog:
-    """Replace an open write-ahead log that has turned out to be corrupt. Close the log, move the
-    node's data into a quarantine directory, and return a new, empty log.
+    """Close a log that has turned out to be corrupt, quarantine it, and return an empty log.
 
     A node that has lost durable log records may have forgotten a vote or an acknowledged entry, so
     it must not return under its old identity. Its data is moved, never deleted, and the directory
@@ -146,9 +142,7 @@ def _quarantine_and_reopen(
 
 
 def _make_private(data: Path) -> None:
-    """Remove group and world permissions from the directories of the write-ahead log, RocksDB and
-    quarantined files. An operator or an older release may have created them with such permissions.
-    """
+    """Remove group and world permissions, which an operator or an older release may have set."""
     for path in (data / LOG_DIRECTORY, data / STATE_DIRECTORY, *data.glob("quarantine-*")):
         with contextlib.suppress(OSError):  # missing, or a mount point of another owner
             mode = stat.S_IMODE(path.stat().st_mode)
@@ -157,10 +151,9 @@ def _make_private(data: Path) -> None:
 
 
 def _check_log_exists(data: Path) -> None:
-    """Raise IncompleteDirectory if the data directory has RocksDB files but no write-ahead log.
-    This usually means that the log's disk is not mounted.
-    """
-    log, state = data / LOG_DIRECTORY, data / STATE_DIRECTORY
+    """Raise IncompleteDirectory if `data` has a database but no log, as with an unmounted disk."""
+    log = data / LOG_DIRECTORY
+    state = data / STATE_DIRECTORY
     # A node never leaves RocksDB files without a log. It creates the log first, and quarantine()
     # moves the RocksDB files away before it moves the log.
     if (state / ENGINE_FILE).exists() and not (log.is_dir() and any(map(_is_log, log.iterdir()))):
@@ -184,10 +177,7 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raise IncompleteDirectory if the RocksDB files and the write-ahead log belong to different
-    nodes. `data` is the path of the data directory, and `identity` is the node id stored in the
-    log.
-    """
+    """Raise IncompleteDirectory if the database belongs to another `identity` than the log."""
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
@@ -198,9 +188,7 @@ def check_owner(data: Path, identity: NodeId) -> None:
 
 
 def _owner(path: Path) -> str:
-    """Return the node id stored in the file `path`, or an empty string if the file is missing,
-    unreadable or invalid.
-    """
+    """Return the identity in the file `path`, or "" if it is missing, unreadable or invalid."""
     try:
         text = path.read_text(encoding="utf-8", errors="replace").strip()
     except OSError:
@@ -211,10 +199,9 @@ def _owner(path: Path) -> str:
 
 
 def check_state_not_empty(data: Path) -> None:
-    """Raise IncompleteDirectory if the directory for RocksDB's files exists but is empty. Such a
-    directory is probably the mount point of a disk that is not mounted.
+    """Raise IncompleteDirectory if the state directory is empty, like an unused mount point.
 
-    Call this only if the write-ahead log shows that the node has stored data in RocksDB before.
+    Call this only if the write-ahead log shows that the node has stored data there before.
     """
     state = data / STATE_DIRECTORY
     with _usable(state):
@@ -233,9 +220,7 @@ def check_state_not_empty(data: Path) -> None:
 
 
 def make_state_directory(data: Path, identity: NodeId) -> None:
-    """Atomically create the state directory (for RocksDB's files). It contains ``identity.txt``
-    from the start, so that it is never empty.
-    """
+    """Create the state directory atomically with ``identity.txt``, so that it is never empty."""
     state = data / STATE_DIRECTORY
     if state.exists() or state.is_symlink():
         return
@@ -248,17 +233,13 @@ def make_state_directory(data: Path, identity: NodeId) -> None:
 
 
 def _write_owner(path: Path, identity: NodeId) -> None:
-    """Write the node id `identity` to the file `path`. The file is optional, so errors such as a
-    full disk are ignored.
-    """
+    # The file is optional, so errors such as a full disk are ignored.
     with contextlib.suppress(OSError):
         path.write_text(f"{identity:016x}\n", encoding="utf-8")
 
 
 def record_owner(data: Path, identity: NodeId) -> None:
-    """Write the node id `identity` to ``identity.txt`` in RocksDB's directory, to record which node
-    owns the data. Keep the file if it already holds a valid id.
-    """
+    """Write `identity` to ``identity.txt``, unless that file already holds a valid one."""
     path = data / STATE_DIRECTORY / IDENTITY_FILE
     if not _owner(path):
         _write_owner(path, identity)
@@ -273,9 +254,7 @@ class DirectoryMonitor:
         }
 
     def check(self) -> None:
-        """Raise DirectoryGone if one of the monitored directories was deleted, moved or mounted
-        over.
-        """
+        """Raise DirectoryGone if a directory is no longer the one that the node opened."""
         for path, inode in self._inodes.items():
             if _inode(path) != inode:
                 raise DirectoryGone(str(path))
@@ -342,9 +321,6 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
 
 
 def _move(data: Path, part: str, target: Path) -> None:
-    """Move the directory ``data / part`` (the write-ahead log or the RocksDB files) to
-    ``target / part``.
-    """
     try:
         os.rename(data / part, target / part)
     except OSError as error:
@@ -360,11 +336,7 @@ def _move(data: Path, part: str, target: Path) -> None:
 
 
 def mark_state_corrupt(data: Path, damage: StorageError) -> None:
-    """Write a marker file from which the node learns, at its next start, that the RocksDB data is
-    corrupt. Raise OSError if the file cannot be written.
-
-    A running node calls this when it detects corrupt rows, and then stops.
-    """
+    """Mark the database as corrupt, for the node's next start. Raise OSError."""
     write_durably(data / STATE_DIRECTORY / DAMAGE_FILE, f"{damage}\n".encode())
 
 
@@ -431,9 +403,7 @@ def _state_quarantine_name(number: int) -> str:
 
 
 def _move_files(state: Path, target: Path) -> Path:
-    """Move all regular files from RocksDB's directory (the path `state`) into the directory
-    `target`. Sync both directories, and return `target`.
-    """
+    """Durably move the regular files in `state` into `target`, and return `target`."""
     target.mkdir(exist_ok=True)
     files = [path for path in state.iterdir() if path.is_file()]
     # DAMAGE_FILE marks the database as corrupt, so it moves last. If a crash interrupts the move,
@@ -449,13 +419,10 @@ def _move_files(state: Path, target: Path) -> Path:
 
 
 def _quarantine_path(data: Path) -> Path:
-    """Return the path of the quarantine directory to which corrupt files should be moved, such as
-    ``data / "quarantine-1"``. `data` is the node's data directory.
-    """
-    held = quarantines(data)
-    if not held:
+    existing = quarantines(data)
+    if not existing:
         return data / "quarantine-1"
-    newest = held[-1]
+    newest = existing[-1]
     # The write-ahead log is moved last. If it is missing here, a crash interrupted the previous
     # move, so continue that move into the same directory.
     if not (newest / LOG_DIRECTORY).exists():

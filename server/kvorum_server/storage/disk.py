@@ -56,9 +56,7 @@ class LogDirectory(Protocol):
 
 
 class Disk(Protocol):
-    """The interface to the directory that holds the write-ahead log's files. The directory has no
-    subdirectories, so file names contain no slash.
-    """
+    """The directory of the write-ahead log. It has no subdirectories."""
 
     def create(self, name: str, size: int) -> DiskFile:
         """Create a file of `size` zero bytes, with its blocks allocated.
@@ -85,9 +83,7 @@ class Disk(Protocol):
         ...
 
     def sync_directory(self) -> None:
-        """Sync the directory, so that earlier file creations, renames and removals survive a
-        crash.
-        """
+        """Make earlier creations, renames and removals of files durable."""
         ...
 
     def free_bytes(self) -> int:

@@ -64,15 +64,17 @@ def largest_compaction(
     levels = _by_level(files)
     fresh = levels.pop(0, [])
     below = list(levels.values())
+    # Level 0 and the memtables are merged with the whole of the first level that has files.
     merged = _size(below[0] if below else [])
     if below and base_level < min(levels):
+        # They go to an empty level instead, from which their files move down one by one.
         merged = min(merged, step_bytes + max(file.size_bytes for file in below[0]))
     largest = memory_bytes + _size(fresh) + merged
     for file, overlapping in _overlaps(below):
         merged = _size(overlapping)
         # A file is split when it passes through an empty level.
         if overlapping and (is_split or overlapping[0].level > file.level + 1):
-            merged = min(merged, step_bytes + max(one.size_bytes for one in overlapping))
+            merged = min(merged, step_bytes + max(other.size_bytes for other in overlapping))
         largest = max(largest, file.size_bytes + merged)
     return largest
 

@@ -44,9 +44,7 @@ class DataSize:
 
 
 class RowSource(Protocol):
-    """A readable source of stored key-value pairs (rows): the storage engine, a snapshot of it, or
-    the write buffer on top of it (``Overlay``).
-    """
+    """The engine, a snapshot of it, or an ``Overlay``."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row, or None if it does not exist."""
@@ -60,10 +58,7 @@ class RowSource(Protocol):
 
 
 class EngineSnapshot(Protocol):
-    """A read-only, point-in-time view of a storage engine's key-value pairs.
-
-    It uses no resources until the next write to the engine.
-    """
+    """A read-only, point-in-time view of the engine. It costs nothing until the next write."""
 
     def clock(self) -> float:
         """See ``Engine.clock``."""
@@ -85,8 +80,7 @@ class EngineSnapshot(Protocol):
 
 
 class Engine(Protocol):
-    """The interface of a storage engine: a sorted map from byte keys to byte values. Each key-value
-    pair is called a row.
+    """A sorted map from byte keys to byte values.
 
     All methods except ``flush`` and ``get_many`` run in the node's main thread. A failed read or
     write raises :class:`~.errors.EngineDamage`, which stops the process.
@@ -135,7 +129,7 @@ class Engine(Protocol):
         ...
 
     def drop(self, space: int) -> None:
-        """Delete all rows of one replica. `space` is the number of that replica's key prefix."""
+        """Delete all rows of `space`."""
         ...
 
     def take_dropped_bytes(self, live_spaces: Collection[int]) -> int:
@@ -143,9 +137,7 @@ class Engine(Protocol):
         ...
 
     def spaces(self) -> list[int]:
-        """Return the numbers of the key prefixes that have rows, in ascending order. Each replica
-        stores its rows under its own numbered prefix.
-        """
+        """Return the spaces that have rows, in ascending order."""
         ...
 
     def stats(self) -> EngineStats:
@@ -157,9 +149,7 @@ class Engine(Protocol):
         ...
 
     def data_size(self) -> DataSize:
-        """Return two sizes: that of the storage engine's data files, and that of the rows that are
-        still only in memory. Obsolete files that are waiting to be deleted are not counted.
-        """
+        """Return the size of the current files, and of the rows that await a flush."""
         ...
 
     def usable_bytes(self, free_bytes: int) -> int:
@@ -167,9 +157,7 @@ class Engine(Protocol):
         ...
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Return whether the rows that are still only in memory fit in `free_bytes` of
-        disk space.
-        """
+        """Return whether the unflushed rows fit in `free_bytes` of disk space."""
         ...
 
     def close(self) -> None:
@@ -178,8 +166,7 @@ class Engine(Protocol):
 
 
 def space_prefix(space: int) -> bytes:
-    """Encode the integer `space` as a 4-byte key prefix. The node gives each of its replicas a
-    different integer, so that the replicas can share one database.
+    """Return the prefix of all row keys in `space`.
 
     >>> space_prefix(1)
     b'\\x00\\x00\\x00\\x01'

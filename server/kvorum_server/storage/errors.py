@@ -58,9 +58,7 @@ class DiskTooFull(StorageError):
 
 
 class IncompleteDirectory(StorageError):
-    """The data directory lacks the write-ahead log or the RocksDB data, or the two belong to
-    different nodes.
-    """
+    """The log or the database is missing, or the two belong to different nodes."""
 
     def __init__(
         self,
@@ -117,9 +115,7 @@ class WalDamage(StorageError):
 
     def __init__(self, file: str, offset: int, reason: str) -> None:
         self.found = f"{file} at byte {offset}: {reason}"
-        """A description of the corruption in the write-ahead log: the file, the byte offset and the
-        reason.
-        """
+        """The file, offset and reason, without the remedy."""
         super().__init__(f"write-ahead log damaged: {self.found}; {REMEDY}")
         self.file = file
         self.offset = offset
@@ -137,9 +133,7 @@ class DiskFailure(StorageError):
 
 
 class EngineDamage(StorageError):
-    """The storage engine read corrupt data, or failed to write or flush. The stored data can no
-    longer be trusted.
-    """
+    """The engine read corrupt data, or failed to write or flush."""
 
     def __init__(self, action: str, directory: str, reason: str) -> None:
         super().__init__(f"cannot {action} the state in {directory}: {reason}; check the disk")
@@ -162,11 +156,7 @@ class EngineDamage(StorageError):
 
 
 class StateDamaged(StorageError):
-    """A Raft group's RocksDB files are missing or outdated.
-
-    According to the write-ahead log, RocksDB had saved the group's data up to the log index
-    `expected`. The data in the files ends at the lower index `found`.
-    """
+    """A group's stored state ends at entry `found`, before its checkpoint at `expected`."""
 
     def __init__(self, group: int, found: int, expected: int) -> None:
         super().__init__(

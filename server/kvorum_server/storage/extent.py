@@ -24,15 +24,11 @@ _USED_BYTES = _NOTE.size + 4
 # The padding is for `kvorum-server recover` of release 0.1.0. That command creates log files that
 # are as large as the smallest file in the log directory, so no file there may be tiny.
 EXTENT_BYTES = 4096
-"""The size in bytes of the file ``extent``, which stores the number of the newest write-ahead log
-file. Most of ``extent`` is padding.
-"""
+"""The size of the file, most of which is padding."""
 
 
 class Extent:
-    """A small file that records the number of the newest write-ahead log segment, so that startup
-    can detect that the last segment files are missing.
-    """
+    """Writes the file ``extent``. `boot` is always the number of the node's starts."""
 
     __slots__ = ("_disk", "_file")
 
@@ -46,14 +42,15 @@ class Extent:
         return EXTENT_BYTES if self._file is not None else 0
 
     def write(self, boot: int, segment: int) -> bool:
-        """Record `segment` as the number of the newest write-ahead log file. If the disk is full,
-        keep the old number and return False.
+        """Record `segment` as the newest. If the disk is full, keep the old number and return
+        False.
 
         Raise OSError for other failures.
         """
         note = _NOTE.pack(boot, segment)
         try:
-            self._file = self._file or self._open()
+            if self._file is None:
+                self._file = self._open()
             self._file.write(0, note + _checksum(note))
         except NoSpaceLeft:
             return False
@@ -61,12 +58,9 @@ class Extent:
         return True
 
     def lower(self, boot: int, segment: int) -> None:
-        """Lower the recorded number of the newest write-ahead log file to `segment`. Call this
-        before deleting the files with higher numbers, so that startup does not report them as
-        missing.
+        """Record `segment` as the newest, before the caller deletes the later ones.
 
-        If the disk is too full to write the new number, delete the file that stores the number.
-        Without that file, startup does not check whether the newest log files are missing.
+        If the disk is too full for that, delete the file, which disables the check at startup.
         """
         if not self.write(boot, segment) and EXTENT_FILE in self._disk.names():
             self.close()
@@ -88,12 +82,10 @@ class Extent:
 
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
-    """Return the number of the first file that is missing from the end of the write-ahead log, or
-    None if no such loss is detected. `segments` holds the numbers of the log files found on disk.
+    """Return the first segment that is missing after the existing `segments`, or None.
 
-    The highest file number to expect is read from a separate file named ``extent``. The result is
-    None if ``extent`` is absent, corrupt or outdated. It is outdated if it records fewer node
-    starts than `boot`, the number of starts according to the log.
+    The result is also None if ``extent`` is absent, corrupt or outdated. `boot` is the number of
+    the node's starts according to the log.
     """
     if EXTENT_FILE not in disk.names():
         return None
@@ -104,9 +96,9 @@ def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> i
         return None
     noted_boot, segment = _NOTE.unpack(note)
     newest = max(segments, default=0)
-    # If the log records more starts than `extent` does, the node has run without updating that
-    # file, for example under an older release. The recorded segment number is then outdated.
-    return newest + 1 if noted_boot >= boot and newest < segment else None
+    if noted_boot < boot:
+        return None  # the node has run without updating the file
+    return newest + 1 if newest < segment else None
 
 
 def _checksum(note: bytes) -> bytes:

@@ -77,8 +77,7 @@ class LocalFile:
 
 
 class FileDisk:
-    """The write-ahead log's directory on the local file system. The directory is created if
-    necessary, and is locked against other processes until this object is closed.
+    """The write-ahead log's directory, which is created if necessary and locked until ``close``.
 
     An exclusive ``flock`` on the file ``LOCK`` keeps a second process from overwriting the log. The
     kernel releases the lock when the process exits for any reason.
@@ -152,15 +151,11 @@ class FileDisk:
             )
 
     def sync_directory(self) -> None:
-        """Sync the directory, so that earlier file creations, renames and removals survive a
-        crash.
-        """
+        """Make earlier creations, renames and removals of files durable."""
         full_sync(self._directory)
 
     def free_bytes(self) -> int:
-        """Return the number of bytes that an unprivileged process can still use on this directory's
-        file system.
-        """
+        """Return the space on this file system that an unprivileged process can still use."""
         stats = os.fstatvfs(self._directory)
         return stats.f_bavail * stats.f_frsize
 
@@ -170,7 +165,7 @@ class FileDisk:
         return stats.f_blocks * stats.f_frsize
 
     def close(self) -> None:
-        """Close the directory and release its file lock, so that another process can use it."""
+        """Close the directory and release its lock."""
         os.close(self._lock)
         os.close(self._directory)
 
@@ -231,10 +226,7 @@ class ReadOnlyDisk:
 
 
 def _acquire_lock(descriptor: int, directory: Path) -> None:
-    """Acquire an exclusive ``flock`` on the lock file of `directory`, without waiting. Raise
-    DirectoryInUse if the file is already locked, or DirectoryUnusable if the file system does not
-    support locks.
-    """
+    """Lock `directory` without waiting. Raise DirectoryInUse or DirectoryUnusable."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -248,9 +240,6 @@ def _acquire_lock(descriptor: int, directory: Path) -> None:
 
 
 def _allocate(descriptor: int, size: int) -> None:
-    """Preallocate `size` zero bytes in the open file `descriptor`. Use fallocate on Linux, and
-    write the zeros on other platforms.
-    """
     if sys.platform == "linux":
         if size:
             os.posix_fallocate(descriptor, 0, size)

@@ -1,12 +1,11 @@
 """Tracks the metadata that results from replaying the records of the write-ahead log.
 
-This metadata is called the *live state*. It is everything that the log stores except the Raft log
-entries. It includes the node's identity and, for each replica:
+This metadata is called the *live state*. It is everything that the log stores except the entries.
+It includes the node's identity and, for each replica:
 
 - The term, vote and commit index.
-- The first and last index of the Raft log.
-- The *space*: an integer that prefixes the replica's keys in the storage engine.
-- The *checkpoint*: the log index up to which the storage engine has saved the replica's data.
+- The first and last index of its log.
+- Its space, and the index of its last checkpoint.
 
 The live state is small, so every log file (segment) starts with a copy. This allows earlier
 segments to be deleted.
@@ -46,15 +45,11 @@ _REPLICA_STATE = struct.Struct("<IQQQQQQQQ")
 
 @dataclass(slots=True)
 class ReplicaState:
-    """The metadata of one replica in the write-ahead log, such as its term and vote.
+    """The metadata of one replica.
 
-    The replica's Raft log holds the entries from ``start_index + 1`` to ``last_index``. ``skipped``
-    lists the entries that an operator has marked to be applied as no-ops, as a mapping from index
-    to checksum.
-
-    ``space`` is an integer that prefixes the replica's keys in RocksDB. The replica's data there is
-    on disk up to the log index ``checkpoint_index``. If ``state_lost`` is true, that data is
-    unusable.
+    Its log holds the entries from ``start_index + 1`` to ``last_index``. ``skipped`` maps the
+    indexes that an operator has marked as no-ops to the entries' checksums. The rows in ``space``
+    are durable up to ``checkpoint_index``, but unusable if ``state_lost`` is true.
     """
 
     replica: ReplicaId
@@ -70,9 +65,7 @@ class ReplicaState:
     state_lost: bool = False
 
     def encode(self) -> bytes:
-        """Encode this replica's metadata as the body of a REPLICA_STATE record. These records are
-        written at the start of each write-ahead log segment.
-        """
+        """Return the body of a REPLICA_STATE record."""
         hard = self.hard_state
         start = self.start_index, self.start_term, self.start_stamp
         ends = self.checkpoint_index, self.last_index
@@ -81,9 +74,7 @@ class ReplicaState:
 
     @classmethod
     def decode(cls, replica: ReplicaId, body: bytes) -> "ReplicaState":
-        """Return the replica metadata that :meth:`encode` serialized as `body`. Raise CorruptRecord
-        if `body` is invalid.
-        """
+        """Decode the body of a REPLICA_STATE record. Raise CorruptRecord if it is invalid."""
         try:
             space, term, vote, commit, *rest = _REPLICA_STATE.unpack_from(body)
         except struct.error as error:
@@ -100,11 +91,10 @@ class ReplicaState:
 
 @dataclass(slots=True)
 class LogState:
-    """The metadata that results from replaying the write-ahead log: the node's identity and a
-    ``ReplicaState`` for each of its replicas.
+    """The live state of a node.
 
-    ``boot`` is the number of times that the node has started. ``retired`` maps each Raft group to
-    the highest id among the group's replicas that were deleted from this node.
+    ``boot`` is the number of times that the node has started. ``retired`` maps each group to the
+    highest id among its replicas that were deleted from this node.
 
     A running node updates this object with each record that it appends, and saves a copy at the
     beginning of each log segment. Recovery applies the same records and reaches the same state.
@@ -125,9 +115,7 @@ class LogState:
     retired: dict[GroupId, ReplicaId] = field(default_factory=dict)
 
     def contradiction(self, record: Record) -> str | None:
-        """Check that `record` is consistent with the earlier records of the write-ahead log. Return
-        None if it is, or a description of the conflict.
-        """
+        """Return how `record` conflicts with the earlier records, or None if it does not."""
         match record:
             case (
                 EntriesAppended()
@@ -181,9 +169,7 @@ class LogState:
         return None
 
     def apply(self, record: Record) -> None:
-        """Update the node and replica metadata with `record`, the next write-ahead log record. The
-        caller must first check with :meth:`contradiction` that the record is valid here.
-        """
+        """Apply `record`, which must have passed :meth:`contradiction`."""
         match record:
             case EntriesAppended(group, _, entries):
                 self.replicas[group].last_index = entries[-1].index
@@ -212,7 +198,8 @@ class LogState:
                 if group in self.replicas and self.replicas[group].replica <= replica:
                     del self.replicas[group]
             case NodeIdentity(identity, boot):
-                self.identity, self.boot = identity, boot
+                self.identity = identity
+                self.boot = boot
             case BootstrapRecord(bootstrap) | ClusterRecovered(bootstrap):
                 self.bootstrap = bootstrap
             case EntrySkipped(group, _, index, checksum):
@@ -221,7 +208,9 @@ class LogState:
                 self.replicas[group].state_lost = True
             case StateRebuilt(group, _, space, index):
                 state = self.replicas[group]
-                state.space, state.checkpoint_index, state.state_lost = space, index, False
+                state.space = space
+                state.checkpoint_index = index
+                state.state_lost = False
             case _:
                 assert_never(record)
 
@@ -229,10 +218,10 @@ class LogState:
         """Return the records that append `entries` again, so that their old segments can be
         deleted. The caller must append them in one write.
         """
-        held = self.replicas[group]
-        place = group, held.replica
+        state = self.replicas[group]
+        place = group, state.replica
         appended = EntriesAppended(*place, entries)
-        if held.start_index == held.checkpoint_index:
+        if state.start_index == state.checkpoint_index:
             return [appended]
         # Entries up to checkpoint_index are already flushed to RocksDB, and contradiction() rejects
         # appending them again. Only StateRebuilt can lower that index, and it must follow
@@ -240,16 +229,14 @@ class LogState:
         # CheckpointTaken then restores the index.
         records: list[Record] = [
             StateLost(*place),
-            StateRebuilt(*place, held.space, held.start_index),
+            StateRebuilt(*place, state.space, state.start_index),
             appended,
-            CheckpointTaken(((group, held.checkpoint_index),)),
+            CheckpointTaken(((group, state.checkpoint_index),)),
         ]
-        return [*records, StateLost(*place)] if held.state_lost else records
+        return [*records, StateLost(*place)] if state.state_lost else records
 
     def frames(self) -> list[Frame]:
-        """Return the node's identity, the record of how the cluster was formed, and the metadata of
-        all replicas as encoded records. Every new segment of the write-ahead log starts with them.
-        """
+        """Return this state as the frames with which a segment starts."""
         node: list[Record] = [NodeIdentity(self.identity, self.boot)]
         if self.bootstrap is not None:
             node.append(BootstrapRecord(self.bootstrap))
@@ -265,9 +252,7 @@ class LogState:
 
     @classmethod
     def from_frames(cls, frames: Sequence[Frame]) -> "LogState":
-        """Build a LogState from `frames`, the encoded records that :meth:`frames` returns. Raise
-        CorruptRecord if they are invalid.
-        """
+        """Decode the result of :meth:`frames`. Raise CorruptRecord if it is invalid."""
         result = cls(identity=0, boot=0)
         for kind, group, replica, body in frames:
             if kind == RecordKind.REPLICA_STATE:
@@ -289,9 +274,7 @@ class LogState:
         return result
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the node and replica metadata from the write-ahead log is
-        inconsistent.
-        """
+        """Raise AssertionError if the state is inconsistent."""
         assert self.identity, "no identity"
         assert self.boot >= 1, "the boot count must be at least 1"
         spaces = [state.space for state in self.replicas.values()]
@@ -364,7 +347,9 @@ def _replica_contradiction(
 def _start_after(
     state: ReplicaState, index: int, term: int, stamp: int, configuration: Configuration
 ) -> None:
-    state.start_index, state.start_term, state.start_stamp = index, term, stamp
+    state.start_index = index
+    state.start_term = term
+    state.start_stamp = stamp
     state.configuration = configuration
     for skipped in [skipped for skipped in state.skipped if skipped <= index]:
         del state.skipped[skipped]
@@ -392,21 +377,17 @@ class LiveEntries:
         """The offset at which each segment's writes end. Outdated for the newest segment."""
 
     def begin(self, segment: int) -> None:
-        """Start tracking the new write-ahead log file with the number `segment`. Log entries
-        appended from now on are recorded as stored in that file.
-        """
+        """Record later entries as stored in `segment`."""
         assert segment not in self._segments, f"segment {segment} has begun before"
         self._segments[segment] = {}
 
     def forget(self, segment: int) -> None:
-        """Stop tracking the write-ahead log file with the number `segment`, which was deleted."""
+        """Stop tracking the deleted `segment`."""
         del self._segments[segment]
         self.ends.pop(segment, None)
 
     def track(self, record: Record, state: LogState) -> None:
-        """Update this index of which write-ahead log file holds which Raft entries. Call this for
-        each `record` that is appended or replayed, before the record is applied to `state`.
-        """
+        """Account for an appended or replayed `record`, before it is applied to `state`."""
         match record:
             case EntriesAppended(group, _, entries):
                 first = entries[0].index
@@ -416,14 +397,12 @@ class LiveEntries:
             case SnapshotInstalled(group):
                 self.supersede(group, 0)
             case ReplicaRetired(group, replica):
-                held = state.replicas.get(group)
-                if held is not None and held.replica <= replica:
+                current = state.replicas.get(group)
+                if current is not None and current.replica <= replica:
                     self.supersede(group, 0)
 
     def extend(self, group: GroupId, first: int, last: int) -> None:
-        """Record that the log entries `first` to `last` of `group` are in the newest segment file
-        of the write-ahead log.
-        """
+        """Record that the entries `first` to `last` of `group` are in the newest segment."""
         newest = self._segments[next(reversed(self._segments))]
         lowest, highest = newest.get(group, (first, first - 1))
         assert first == highest + 1, f"entry {first} of group {group} follows {highest}"
@@ -441,9 +420,7 @@ class LiveEntries:
                 ranges[group] = (lowest, first - 1)
 
     def segments(self) -> list[int]:
-        """Return the numbers of the write-ahead log's segment files that are in use, oldest
-        first.
-        """
+        """Return the numbers of the tracked segments, oldest first."""
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:
@@ -463,9 +440,7 @@ class LiveEntries:
         return 0
 
     def needed_by(self, segment: int, state: LogState) -> frozenset[GroupId]:
-        """Return the groups that still need the write-ahead log segment `segment`, because it holds
-        entries that they have not compacted yet.
-        """
+        """Return the groups that have uncompacted entries in `segment`."""
         return frozenset(
             group
             for group, (_, highest) in self._segments[segment].items()

@@ -1,10 +1,9 @@
 """Starts a node whose RocksDB data is lost but whose write-ahead log is intact.
 
-A replica whose Raft log was never compacted rebuilds its data by replaying that log. Any other
-replica starts as *rebuilding*: it keeps its identity, log and vote, and gets a snapshot from a peer
-(see ``replica/snapshot_transfers.py``). If its group has no other voter, only a backup can restore
-the data. In that case, startup must fail with an error before the corrupt RocksDB files are moved
-aside.
+A replica whose log was never compacted rebuilds its data by replaying that log. Any other replica
+starts as *rebuilding*, and gets a snapshot from a peer (see ``replica/snapshot_transfers.py``). If
+its group has no other voter, only a backup can restore the data. In that case, startup must fail
+with an error before the corrupt RocksDB files are moved aside.
 
 The node's first write to the write-ahead log includes a ``StateLost`` record for each affected
 replica. If the node crashes while waiting for a snapshot, the replica is therefore still rebuilding
@@ -29,9 +28,7 @@ BATCH_BYTES = 1 << 20
 
 
 def without_states(recovered: Recovered) -> Recovered:
-    """Return a copy of `recovered`, the contents of the write-ahead log, in which every replica is
-    marked as having lost its state machine data.
-    """
+    """Return a copy of `recovered` in which every replica has lost its state."""
     replicas = {
         group: replace(replica, state_lost=True) for group, replica in recovered.replicas.items()
     }
@@ -39,12 +36,7 @@ def without_states(recovered: Recovered) -> Recovered:
 
 
 def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | None:
-    """Return a Raft group whose state machine data could not be rebuilt if this node lost that data
-    but kept its Raft log. Return None if there is no such group.
-
-    A rebuild needs either a log that was never compacted, or another voter that can send a
-    snapshot.
-    """
+    """Return a group whose state could not be rebuilt if this node lost it, or None."""
     for group, replica in sorted(replicas.items()):
         if not has_whole_log(replica) and not _other_voters(replica):
             return group
@@ -52,21 +44,14 @@ def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | Non
 
 
 def has_whole_log(replica: RecoveredReplica) -> bool:
-    """Return whether the Raft log of `replica` still starts at index 1, which means that it was
-    never compacted.
-    """
+    """Return whether the log of `replica` was never compacted."""
     return replica.log_start[0] == 0
 
 
 def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica, list[Record]]:
-    """Prepare `replica` to rebuild its lost state machine data. Return the updated replica and the
-    records to append to the write-ahead log.
+    """Move `replica`, which has lost its state, to the empty `space`.
 
-    The replica's Raft log must be intact. `space` is the number of a new storage key prefix for the
-    rebuilt data.
-
-    If the log was never compacted, the data is rebuilt by replaying the log. Otherwise the replica
-    needs a snapshot from the leader.
+    Return the updated replica and the records to append to the write-ahead log.
     """
     records: list[Record] = [StateLost(replica.group, replica.replica)]
     if has_whole_log(replica):
@@ -104,7 +89,7 @@ def take_back(
         if meta is None or not is_in_log(meta, replica) or not is_readable(old, replica.space):
             continue
         # A new space keeps `old` from being taken back again if the state check rejects this state.
-        space = 1 + max([*engine.spaces(), *(one.space for one in replicas.values())])
+        space = 1 + max([*engine.spaces(), *(other.space for other in replicas.values())])
         store_rows(engine, space, rows_of(old, replica.space))
         replicas[replica.group] = replace(
             replica, space=space, checkpoint_index=meta.index, state_lost=False
@@ -173,9 +158,7 @@ def store_rows(engine: Engine, space: int, rows: Iterable[tuple[bytes, bytes]]) 
 
 
 def _other_voters(replica: RecoveredReplica) -> frozenset[int]:
-    """Return the ids of the group's voters except `replica` itself, according to the newest
-    membership in that replica's log.
-    """
+    """Return the other voters in the newest configuration in the log of `replica`."""
     configuration = replica.configuration
     for entry in replica.entries:
         if entry.kind is EntryKind.CONFIGURATION:

@@ -2,7 +2,8 @@
 
 RocksDB fails permanently if a compaction runs out of space, and a compaction writes its output
 before it deletes its input. The files are therefore compacted one key range at a time, in steps
-that fit in the free space. RocksDB starts each step with a flush, so held rows must fit too.
+that fit in the free space. RocksDB starts each step with a flush, so the rows that are held in
+memory (see ``space_guard.py``) must fit too.
 """
 
 import contextlib
@@ -14,11 +15,12 @@ from collections.abc import Callable, Iterator
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
 from kvorum_server.config import MIB
+from kvorum_server.storage.disk_space import TableFile
 from kvorum_server.storage.space_guard import FLUSH_SLACK_BYTES, ROW_OVERHEAD_BYTES, SpaceGuard
 
 RANGE_BYTES_MAX = 256 * MIB
-"""The approximate maximum size, in bytes, of the SST files that one step of a manual compaction
-rewrites. RocksDB can run its automatic compactions after each step.
+"""The approximate size of the files that one step rewrites, at most. RocksDB can run its automatic
+compactions after each step.
 """
 
 START_SECONDS = 0.1
@@ -39,9 +41,7 @@ class ManualCompaction:
         self._flushes_until = 0.0
         self._is_cancelled = False
         self.reserved_bytes = 0
-        """The disk space, in bytes, that is reserved for compacting the current key range. It is
-        subtracted from the free space that is available for new data.
-        """
+        """The disk space that the current step may need, and that new data must not use."""
 
     def run(self, free_bytes: Callable[[], int], space: SpaceGuard) -> bool:
         """Compact the database. Return False if that was cancelled or ran out of disk space.
@@ -77,22 +77,31 @@ class ManualCompaction:
             yield
 
     def _compact_ranges(self, free_bytes: Callable[[], int], space: SpaceGuard) -> bool:
-        start, split, errors = b"", set(), self._errors()
-        # The binding does not return the status of a compaction.
+        start = b""
+        split: set[TableFile] = set()
+        errors = self._errors()
+        # The binding does not return the status of a compaction, so a failure shows only in the
+        # count of background errors.
         while not self._is_cancelled and self._errors() == errors:
-            held, free, wide = space.held_bytes(), free_bytes(), None
+            held = space.held_bytes()
+            free = free_bytes()
             if held and not space.can_flush(free):
                 return False
-            if (usable := free - held - space.compaction_bytes()) > 0:
+            usable = free - held - space.compaction_bytes()
+            wide = None if usable > 0 else space.file_to_split(free - held)
+            if usable > 0:
                 self.reserved_bytes = min(RANGE_BYTES_MAX, usable // 4)
-                first, last = start, self._last_key(start, self.reserved_bytes)
-            elif (wide := space.file_to_split(free - held)) and wide not in split:
+                first = start
+                last = self._last_key(start, self.reserved_bytes)
+            elif wide and wide not in split:
+                # A step fits only after this file, which overlaps many others, has been split.
                 # A tombstone for an unused key makes RocksDB rewrite the file on its own level,
                 # in parts that respect the current limit on compactions.
                 first = last = wide.first + bytes(16) + os.urandom(16)
                 self._database.delete(first)
             elif self._rows_fit((free - space.flush_bytes() - FLUSH_SLACK_BYTES) // 2):
-                # The estimate counts input files, but deleted rows are not written again.
+                # The estimate counts input files, but deleted rows are not written again. So if few
+                # rows remain, the whole database can be compacted in one step.
                 first, last = b"", None
             else:
                 return False
@@ -137,8 +146,7 @@ class ManualCompaction:
         return size_bytes > 0
 
     def _last_key(self, start: bytes, size_bytes: int) -> bytes | None:
-        """Return the last key of the next key range to compact. The range begins at `start`, and
-        its SST files total about `size_bytes`.
+        """Return the last key of a range from `start` whose files total about `size_bytes`.
 
         Return None if the range should extend to the end of the database.
         """

@@ -12,8 +12,7 @@ from kvorum_server.storage.engine import Engine
 
 
 class Overlay:
-    """An in-memory write buffer in front of the storage engine. Reads see the buffered changes, and
-    ``flush`` writes them to the engine. All state machines of a node share one overlay.
+    """The write buffer that all state machines of a node share.
 
     >>> from tests.kit.memory_engine import MemoryEngine
     >>> engine = MemoryEngine()
@@ -41,9 +40,7 @@ class Overlay:
         return len(self._rows)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None if the key is absent. A buffered change takes
-        precedence over the value in the storage engine.
-        """
+        """Return the value of `key`, or None if it is absent."""
         # Most lookups miss, and catching KeyError would cost three times as much.
         if key in self._rows:
             return self._rows[key]

@@ -24,9 +24,8 @@ bootstrap record are deterministically serialized protobuf messages::
     15    StateLost           empty
     16    StateRebuilt        space (4), index
 
-*identity* is the node's id, and *boot* counts the node's starts. *space* is the integer that
-prefixes a replica's keys in the storage engine. *stamp* is a Raft entry's timestamp in
-milliseconds. *level* is the version of the command semantics with which the entry must be applied.
+*boot* counts the node's starts. *stamp* is an entry's log time. *level* is the feature level with
+which the entry must be applied.
 
 Kinds 10 to 12 are internal to the log (``wal.py``). Existing kinds and layouts never change, which
 a golden test checks. A new one requires a new segment format number. Format 2 added kinds 13 to 16;
@@ -72,9 +71,7 @@ def checksum_warning(implementation: str = implementation) -> str | None:
 
 
 class RecordKind(enum.IntEnum):
-    """The type of a write-ahead log record. The values are stored on disk, so never renumber them.
-    The value 0 marks the end of the log.
-    """
+    """The type of a record. The values are stored, so never renumber them. 0 ends the log."""
 
     NODE_IDENTITY = 1
     BOOTSTRAP = 2
@@ -104,11 +101,7 @@ class NodeIdentity:
 
 @dataclass(frozen=True, slots=True)
 class BootstrapRecord:
-    """The write-ahead log record that stores how the cluster was first formed, as a serialized
-    ``peer_pb2.Bootstrap``.
-
-    Only an operator's recovery replaces it (see :class:`ClusterRecovered`).
-    """
+    """The serialized ``peer_pb2.Bootstrap``. Only :class:`ClusterRecovered` replaces it."""
 
     bootstrap: bytes
 
@@ -127,10 +120,7 @@ class ReplicaCreated:
 
 @dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class EntriesAppended:
-    """A write-ahead log record that adds one or more consecutive entries to a replica's Raft log.
-
-    If the first new entry has the index N, all existing entries from N on are discarded.
-    """
+    """Consecutive entries, which replace all entries of the replica from their first index on."""
 
     group: GroupId
     replica: ReplicaId
@@ -144,7 +134,7 @@ class EntriesAppended:
 
 @dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class HardStateChanged:
-    """A write-ahead log record that stores a replica's new term, vote and commit index."""
+    """A replica's new term, vote and commit index."""
 
     group: GroupId
     replica: ReplicaId
@@ -158,12 +148,10 @@ class HardStateChanged:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInstalled:
-    """A write-ahead log record that atomically replaces a replica's data with a snapshot. The
-    replica's Raft log restarts after the snapshot's last index, which is committed.
+    """Replaces a replica's state with a snapshot. Its log restarts after the snapshot's index.
 
-    ``space`` is an integer that prefixes the storage keys of the snapshot's rows. Those rows must
-    be on disk before this record is written. The replica's old rows may be deleted only after this
-    record is on disk.
+    The snapshot's rows in ``space`` must be durable before this record is written. The old rows may
+    be deleted only after this record is durable.
     """
 
     group: GroupId
@@ -186,7 +174,7 @@ class LogCut:
     """Records that a replica has discarded its log entries up to ``index`` (log compaction). The
     state that results from those entries is already on disk.
 
-    ``configuration`` is the Raft group's membership at ``index``.
+    ``configuration`` is the group's membership at ``index``.
     """
 
     group: GroupId
@@ -249,13 +237,10 @@ class StateLost:
 
 @dataclass(frozen=True, slots=True)
 class StateRebuilt:
-    """A write-ahead log record that states that a replica has replaced its lost state machine data.
-    The new data comes from a snapshot, or starts empty if the whole Raft log can be replayed.
+    """Records that a replica has replaced its lost state with the rows in ``space``.
 
-    The new data includes the Raft log entries up to ``index``. The replica keeps its Raft log and
-    applies the later entries again.
-
-    ``space`` is an integer that prefixes the storage keys of the new data.
+    They include the entries up to ``index``, which is 0 if the whole log can be replayed. The
+    replica keeps its log and applies the later entries again.
     """
 
     group: GroupId
@@ -299,8 +284,7 @@ _ENTRY_KINDS: Final = {kind.value: kind for kind in EntryKind}
 
 
 def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
-    """Return the record type, Raft group and replica id of `record`. The write-ahead log stores
-    these fields in the record's header.
+    """Return the kind, group and replica that the header of `record` stores.
 
     >>> address(ReplicaRetired(group=7, replica=3))
     (<RecordKind.REPLICA_RETIRED: 9>, 7, 3)
@@ -337,14 +321,12 @@ def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
 
 
 def frame_of(record: Record) -> Frame:
-    """Return `record` in the form that the write-ahead log stores: a tuple of its kind, group,
-    replica id and encoded body.
-    """
+    """Return `record` in stored form."""
     return (*address(record), encode(record))
 
 
 def encode(record: Record) -> bytes:
-    """Return the serialized fields of a write-ahead log record, without the record's header.
+    """Return the body of `record`.
 
     >>> encode(HardStateChanged(1, 1, HardState(term=2, vote=1, commit=0))).hex(" ", 8)
     '0200000000000000 0100000000000000 0000000000000000'
@@ -407,11 +389,7 @@ def entry_checksum(entry: Entry) -> int:
 
 
 def decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record:
-    """Return the write-ahead log record that is serialized in `body`. The other arguments are the
-    fields of the record's header.
-
-    Raise CorruptRecord if the body is invalid.
-    """
+    """Return the record that a frame stores. Raise CorruptRecord if the body is invalid."""
     try:
         return _decode(kind, group, replica, body)
     except struct.error as error:
@@ -483,8 +461,9 @@ def _decode_applied(body: bytes) -> tuple[tuple[GroupId, int], ...]:
 
 
 def decode_entries(body: bytes) -> tuple[Entry, ...]:
-    """Return the log entries in `body`, the encoded form of an EntriesAppended record. Raise
-    struct.error if a header is truncated, or CorruptRecord if `body` is otherwise invalid.
+    """Decode the body of an EntriesAppended record.
+
+    Raise struct.error if a header is truncated, or CorruptRecord if `body` is otherwise invalid.
     """
     index, count = _ENTRIES.unpack_from(body)
     offset = _ENTRIES.size

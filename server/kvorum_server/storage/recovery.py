@@ -90,9 +90,7 @@ class Recovered:
 
 @dataclass(slots=True)
 class FoundLog:
-    """A write-ahead log that has been read and repaired at startup, and is ready for appending. New
-    records go to the last file in the list ``segments``.
-    """
+    """A log that has been read and repaired. New records go to the last of ``segments``."""
 
     state: LogState
     live: LiveEntries
@@ -104,14 +102,12 @@ class FoundLog:
     torn_bytes: int
 
     def close(self) -> None:
-        """Close all files of the write-ahead log. Call this if the log cannot be used."""
-        for held in (*self.segments, *self.spares):
-            held.file.close()
+        """Close all files, if the log cannot be used."""
+        for segment in (*self.segments, *self.spares):
+            segment.file.close()
 
     def recovered_replicas(self) -> dict[GroupId, RecoveredReplica]:
-        """Return the metadata and log entries of each replica in the write-ahead log, by group.
-        Raise WalDamage if entries are missing.
-        """
+        """Return each group's replica. Raise WalDamage if entries are missing."""
         return {group: self._recovered_replica(group) for group in self.state.replicas}
 
     def _recovered_replica(self, group: GroupId) -> RecoveredReplica:
@@ -142,10 +138,9 @@ class FoundLog:
 
 @dataclass(slots=True)
 class LogReader:
-    """Reads all segment files of the write-ahead log and detects corruption, without changing them.
+    """Reads all segments and detects corruption, without changing them.
 
-    The log is a sequence of *writes*. Each write holds a batch of records, and the position up to
-    which the log had been synced to disk. After reading, these attributes hold the results:
+    After reading, these attributes hold the results:
 
     - ``state`` is the result of replaying the records, up to the first missing or invalid write.
     - ``end`` is the position at which the replay stopped.
@@ -223,6 +218,8 @@ class LogReader:
         offset = 0
         if self.suspect is None and first is not None:
             offset = self._follow(data, number, first)
+        # Replay stops at the first invalid write, but intact writes after it may still claim that
+        # the invalid one was synced.
         for claim in claims_from(data, number, offset):
             self.claim = max(self.claim, claim)
 
@@ -280,15 +277,16 @@ class LogReader:
             raise CorruptRecord(f"{type(record).__name__}: {reason}")
         match record:
             case EntriesAppended(group, _, entries):
-                held = self.entries.setdefault(group, [])
-                # The oldest segment may start in the middle of a log whose earlier entries were
-                # truncated.
-                keep = max(0, entries[0].index - held[0].index) if held else 0
-                del held[keep:]
-                held += entries
+                log = self.entries.setdefault(group, [])
+                if log:
+                    # The oldest segment may start in the middle of a log whose earlier entries
+                    # were truncated, so the new entries may start before `log` does.
+                    del log[max(0, entries[0].index - log[0].index) :]
+                log += entries
             case LogCut(group, _, index):
-                held = self.entries.get(group, [])
-                del held[: max(0, index + 1 - held[0].index) if held else 0]
+                log = self.entries.get(group, [])
+                if log:
+                    del log[: max(0, index + 1 - log[0].index)]
             case SnapshotInstalled(group) | ReplicaCreated(group):
                 self.entries[group] = []
         self.live.track(record, self.state)
@@ -318,22 +316,22 @@ def read_back(
     Raise WalDamage if an entry is missing or corrupt, and OSError if a file cannot be read.
     """
     found: dict[GroupId, list[Entry]] = {group: [] for group in sorted(groups)}
-    for held in segments:
-        file = disk.open(held.name)
-        data = file.read(0, held.size_bytes)
+    for segment in segments:
+        file = disk.open(segment.name)
+        data = file.read(0, segment.size_bytes)
         file.close()
         for group, log in found.items():
             replica = state.replicas[group]
-            lowest, highest = live.range_of(held.number, group)
+            lowest, highest = live.range_of(segment.number, group)
             newest: dict[int, Entry] = {}
             for body in bodies_of(
-                data, held.number, RecordKind.ENTRIES_APPENDED, group, replica.replica
+                data, segment.number, RecordKind.ENTRIES_APPENDED, group, replica.replica
             ):
                 newest.update((entry.index, entry) for entry in decode_entries(body))
             for index in range(max(lowest, replica.start_index + 1), highest + 1):
                 if index not in newest:
                     reason = f"entry {index} of group {group} cannot be read"
-                    raise WalDamage(held.name, PREFIX_BYTES, reason)
+                    raise WalDamage(segment.name, PREFIX_BYTES, reason)
                 log.append(newest[index])
     return {group: tuple(log) for group, log in found.items()}
 
@@ -361,16 +359,14 @@ def read_log(disk: Disk, segment_bytes: int) -> FoundLog | None:
 def _repaired(
     disk: Disk, reading: LogReader, files: Sequence[SegmentFile], segment_bytes: int
 ) -> FoundLog:
-    """Repair the write-ahead log after a crash by erasing everything after the last complete write,
-    and return the repaired log. Older segment files are closed, because they are no longer appended
-    to.
-    """
+    """Erase everything after the last complete write, and close the older segments."""
     # A killed process can leave a segment whose name is visible but not durable. A later power
     # loss would remove it, with the entries that were synced to it.
     disk.sync_directory()
     segments = [found for found in files if found.number <= reading.end.segment]
     torn_bytes = sum(_repair_segment(found, reading.claim, reading.end) for found in segments)
     spares = list(files[len(segments) :])
+    # Later segments remain as spares up to the first that has data or is too small.
     usable = 0
     while usable < len(spares) and _is_blank(spares[usable], segment_bytes):
         usable += 1
@@ -408,8 +404,9 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
 
 
 def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Overwrite any partial write in the segment `found` with zeros, sync the file, and return the
-    size of that write. The caller must delete any later segments that contain data.
+    """Zero any torn write in `found`, sync the file, and return the size of that write.
+
+    The caller must delete any later segments that contain data.
     """
     if found.number < claim.segment:
         return 0

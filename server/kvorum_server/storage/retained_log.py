@@ -19,6 +19,7 @@ REMOVALS_PER_SYNC = 2
 """Limits the delay that deleting retained segments adds to a sync."""
 
 WRITES_PER_STEP = 64
+"""The number of writes that a background read decodes before it releases the GIL."""
 
 
 def retained_name(number: int) -> str:
@@ -103,13 +104,15 @@ class SegmentRead:
             self.error = f"segment {self._number}: {error}"
             return
         for read in self.reads:
-            entries, last = found[read.group, read.replica], self._highest[read.group]
+            entries = found[read.group, read.replica]
+            last = self._highest[read.group]
             read.entries = [entries[index] for index in range(read.first, min(last, read.last) + 1)]
 
     def _decode(
         self, data: bytes, found: Mapping[tuple[int, int], dict[int, Entry]]
     ) -> Iterator[None]:
-        offset, writes = PREFIX_BYTES, 0
+        offset = PREFIX_BYTES
+        writes = 0
         # Every write must be intact, because a later one may overwrite an entry.
         while offset < self._end:
             write = write_at(data, self._number, offset)
@@ -117,7 +120,10 @@ class SegmentRead:
                 raise CorruptRecord(f"the write at offset {offset} is corrupt")
             for kind, group, replica, body in write.frames:
                 if kind == RecordKind.ENTRIES_APPENDED and (group, replica) in found:
-                    found[group, replica].update((one.index, one) for one in decode_entries(body))
-            offset, writes = write.end, writes + 1
+                    found[group, replica].update(
+                        (entry.index, entry) for entry in decode_entries(body)
+                    )
+            offset = write.end
+            writes += 1
             if writes % WRITES_PER_STEP == 0:
                 yield

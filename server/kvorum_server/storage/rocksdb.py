@@ -65,9 +65,7 @@ from kvorum_server.storage.space_guard import (
 )
 
 FORMAT = 1
-"""The version number of the database's on-disk format. The server does not open a database that has
-a higher version.
-"""
+"""The version of the database's format. A database with a higher version is rejected."""
 
 FORMAT_KEY = space_prefix(RESERVED_SPACE) + b"format"
 
@@ -102,13 +100,12 @@ NEVER = 1_000_000
 
 
 class RocksEngine:
-    """The storage engine that keeps key-value pairs on disk in RocksDB. The constructor opens or
-    creates the database directory. If `read_only` is true, the directory is not modified.
+    """An ``Engine`` that opens or creates the database at `path`.
 
     The Python binding (rocksdict 0.3.29) holds the GIL in all calls except ``flush``,
     ``compact_range``, ``close`` and a ``get`` of a list. RocksDB normally stalls writes when its
     background work falls behind, which would block the event loop. These stalls are disabled, and
-    the backlog is reported as ``pressure`` in the engine's statistics instead.
+    ``pressure`` reports the backlog instead.
 
     An open iterator would keep the database open after ``close``. Every iterator therefore belongs
     to a ``Cursor``, which the engine can release even while a caller holds the scan or snapshot.
@@ -168,6 +165,7 @@ class RocksEngine:
         found = self._database.key_may_exist(key, True)
         assert isinstance(found, tuple)
         may_exist, value = found
+        # RocksDB returns the value only if it is in memory.
         return not may_exist or value is not None, value
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
@@ -182,19 +180,22 @@ class RocksEngine:
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         """Iterate lazily over the rows in [start, end) as of this call, optionally in reverse."""
-        start, end = self._gaps.forwards(start), self._gaps.backwards(end)
+        start = self._gaps.forwards(start)
+        end = self._gaps.backwards(end)
         if start >= end:
             return iter(())
         cursor = self._cursor(end)
         writes = self._writes
         walker = walk_backwards if reverse else walk
+        # After a write, the gaps describe a newer state than the one that the cursor reads.
         return walker(cursor, start, lambda: self._gaps if self._writes == writes else None)
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Write `rows` atomically; None deletes a row. Durable after the next flush."""
         self._pin_snapshots()
         batch = WriteBatch(raw_mode=True)
-        put, gaps = batch.put, self._gaps
+        put = batch.put
+        gaps = self._gaps
         self._writes += 1
         for key, value in rows.items():
             if value is not None:
@@ -210,7 +211,9 @@ class RocksEngine:
             if self._unchecked_bytes < 0:
                 self._adjust(self._free_bytes(), 2 * size)
             if self._space.is_holding and size > FLUSH_SLACK_BYTES:
-                # A flush that has checked its size must not get these rows.
+                # A flush may have just checked that the held rows fit on the disk. This batch
+                # exceeds the margin of that check, so it must wait until the flush has taken its
+                # rows.
                 with self._flushing, self._manual_compaction.between_flushes():
                     self._write(batch, rows)
                 return
@@ -270,9 +273,7 @@ class RocksEngine:
         return self._manual_compaction.run(free_bytes, self._space)
 
     def drop(self, space: int) -> None:
-        """Delete all stored data of one replica, using one RocksDB range tombstone. The argument
-        `space` is the number of that replica's key prefix.
-        """
+        """Delete all rows of `space` with one range tombstone."""
         assert space != RESERVED_SPACE, "the reserved space cannot be dropped"
         start, end = space_prefix(space), space_prefix(space + 1)
         if next(self.scan(start, end), None) is None:
@@ -291,21 +292,22 @@ class RocksEngine:
 
         A file is assumed to be divided equally among the `live_spaces` in its key range.
         """
-        dropped, self._dropped, size = self._dropped, [], 0
-        for file in self._database.live_files() if dropped else ():
+        dropped = self._dropped
+        if not dropped:
+            return 0
+        self._dropped = []
+        size = 0
+        for file in self._database.live_files():
             first, last = file["start_key"][:SPACE_BYTES], file["end_key"][:SPACE_BYTES]
-            gone, live = (
-                sum(first <= space_prefix(space) <= last for space in spaces)
-                for spaces in (dropped, live_spaces)
-            )
-            # Not the sum, because a live space may have replaced a dropped one after this file.
+            gone = sum(1 for space in dropped if first <= space_prefix(space) <= last)
+            live = sum(1 for space in live_spaces if first <= space_prefix(space) <= last)
+            # Divide by the larger count instead of the sum, because a live space may have
+            # replaced a dropped one after this file was written.
             size += file["size"] * gone // max(1, gone, live)
         return size
 
     def spaces(self) -> list[int]:
-        """Return the numbers of the key prefixes that have rows, in ascending order. Each replica
-        stores its rows under its own numbered prefix. This costs one RocksDB seek per prefix.
-        """
+        """Return the spaces that have rows, in ascending order. Costs one seek per space."""
         spaces: list[int] = []
         cursor = self._cursor()
         cursor.iterator.seek(space_prefix(0))
@@ -357,6 +359,7 @@ class RocksEngine:
         return self._adjust(free_bytes, 0)
 
     def _adjust(self, free_bytes: int, incoming_bytes: int) -> int:
+        """Start or end holding, and return the usable space that `incoming_bytes` leave."""
         unreserved = free_bytes - self._manual_compaction.reserved_bytes
         usable = self._space.adjust(unreserved, has_readers=bool(self._cursors))
         usable = max(0, usable - incoming_bytes)
@@ -398,16 +401,16 @@ class RocksEngine:
             was_compacting = self._manual_compaction.cancel()
             try:
                 self._database.close()
-            except Exception as error:  # a cancellation has flushed the rows; held rows are logged
+            except Exception as error:
+                # Two errors lose nothing. A cancelled compaction has already flushed the rows,
+                # and held rows that do not fit on the disk are still in the write-ahead log.
                 is_flushed = was_compacting and SHUTTING_DOWN in str(error)
-                if not (is_flushed or (self._space.is_holding and NO_SPACE in str(error))):
+                is_replayable = self._space.is_holding and NO_SPACE in str(error)
+                if not (is_flushed or is_replayable):
                     raise _failure("close", self._directory, error) from error
 
     def _check_format(self, read_only: bool) -> None:
-        """Check the storage format version that is recorded in the database. Raise NewerFormat if
-        it is above FORMAT, or EngineDamage if the database has rows but no version. Write FORMAT to
-        an empty database, unless `read_only` is set.
-        """
+        """Reject a database with a newer or unknown format, and write FORMAT to an empty one."""
         found = self.get(FORMAT_KEY)
         if found is None:
             cursor = self._cursor()
@@ -427,9 +430,7 @@ class RocksEngine:
             raise NewerFormat(self._directory, int.from_bytes(found, "big"), FORMAT)
 
     def _cursor(self, bound: bytes | None = None, *, is_bulk: bool = False) -> Cursor:
-        """Return a new Cursor, which reads the database as it is now. It sees only keys below
-        `bound`, or all keys if `bound` is None.
-        """
+        """Return a cursor over the current rows below `bound`, or over all rows."""
         end = END if bound is None else bound
         cursor = Cursor(
             lambda: self._iterator(end, is_bulk=is_bulk),
@@ -524,13 +525,12 @@ class RocksSnapshot:
         """Serve gets from `cursor` and scans from `scan_cursor`. Call before the next write."""
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"
-        self._cursor, self._scan_cursor = cursor, scan_cursor
+        self._cursor = cursor
+        self._scan_cursor = scan_cursor
 
 
 def _failure(action: str, directory: str, error: Exception) -> Exception:
-    """Return the exception to raise in place of `error`: an EngineDamage if `error` came from
-    RocksDB, otherwise `error` unchanged.
-    """
+    """Return an EngineDamage if `error` came from RocksDB, and otherwise `error`."""
     # RocksDB's Python binding raises database errors as plain `Exception`. Any other type, such as
     # TypeError, indicates a programming error and not a damaged database.
     if type(error) is not Exception:
@@ -539,9 +539,7 @@ def _failure(action: str, directory: str, error: Exception) -> Exception:
 
 
 def _open(path: Path, config: Config, read_only: bool) -> Rdict:
-    """Open the RocksDB database at `path`. On failure, raise a StorageError that describes the
-    cause.
-    """
+    """Open the database at `path`, or raise a StorageError."""
     try:
         str(path).encode()
     except UnicodeEncodeError:
@@ -586,9 +584,6 @@ def _options(config: Config) -> Options:
 
 
 def _table_options(config: Config) -> BlockBasedOptions:
-    """Return RocksDB's options for SST files, such as the block size, block cache and Bloom
-    filter.
-    """
     table = BlockBasedOptions()
     if config.block_cache_bytes:
         table.set_block_cache(Cache(config.block_cache_bytes))
@@ -608,9 +603,6 @@ def _table_options(config: Config) -> BlockBasedOptions:
 
 
 def _set_memory(options: Options, config: Config) -> None:
-    """Set the RocksDB options that limit resource use: memtable size, open files and info log size.
-    Also enable the memtable's Bloom filter.
-    """
     options.set_write_buffer_size(config.memtable_bytes)
     # Add a Bloom filter to the memtable: most lookups miss it, and a miss in a long skip list is
     # slow.

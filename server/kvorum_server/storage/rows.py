@@ -1,6 +1,6 @@
 """Defines the layout of the storage keys that all state machines use.
 
-A key-value pair in the storage engine is called a *row*. Its key has three parts:
+The key of a row has three parts:
 
 1. The *space* (4 bytes): an integer that identifies the replica that owns the row.
 2. The *table* (1 byte): the kind of row.
@@ -48,9 +48,7 @@ _META: Final = struct.Struct(">HQQQqq")
 
 
 class Table(enum.IntEnum):
-    """The byte of a storage key that identifies the kind of row. The values are stored on disk, so
-    never renumber them.
-    """
+    """The kind of a row. The values are stored, so never renumber them."""
 
     META = 0
     CURRENT = 1
@@ -112,8 +110,7 @@ def rows_format(level: int) -> int:
 
 
 def table_prefix(space: int, table: Table) -> bytes:
-    """Return the storage key prefix for one kind of row (`table`) of one replica. The argument
-    `space` is the number of that replica's key prefix.
+    """Return the prefix of the row keys of `table` in `space`.
 
     >>> table_prefix(1, Table.HISTORY)
     b'\\x00\\x00\\x00\\x01\\x02'
@@ -122,9 +119,7 @@ def table_prefix(space: int, table: Table) -> bytes:
 
 
 def table_end(space: int, table: Table) -> bytes:
-    """Return the exclusive upper bound of the storage keys for one kind of row (`table`) of one
-    replica. The argument `space` is the number of that replica's key prefix.
-    """
+    """Return the exclusive upper bound of the row keys of `table` in `space`."""
     return _PREFIX.pack(space, table + 1)
 
 
@@ -208,18 +203,14 @@ class MetaRow:
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:
-        """Serialize this row for storage: a format version number, followed by the fields."""
+        """Return the stored form: the row format, followed by the other fields."""
         return _META.pack(
             self.format, self.index, self.term, self.stamp, self.revision, self.compacted_revision
         )
 
     @classmethod
     def decode(cls, space: int, row: bytes) -> Self:
-        """Deserialize `row`, the stored record of how far a replica has applied its log. This is
-        the inverse of :meth:`encode`.
-
-        Raise NewerFormat if the format is too new, or DamagedRows if the row is otherwise invalid.
-        """
+        """Decode `row`. Raise NewerFormat if it is too new, or DamagedRows if it is invalid."""
         found = int.from_bytes(row[:2], "big")
         if found > ROWS_FORMAT:
             raise NewerFormat(

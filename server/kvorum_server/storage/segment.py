@@ -47,6 +47,7 @@ _MAGIC: Final = b"kvorumwl"
 _PREFIX: Final = struct.Struct("<8sIQQ")
 _CRC: Final = struct.Struct("<I")
 _SEALED: Final = struct.Struct("<QQIB3xIQ")
+"""The input of a frame's checksum before the body: segment number, offset and header."""
 _POSITION_BYTES: Final = 16
 _HEAD: Final = struct.Struct("<IIB3xIQ")
 _KIND_OFFSET: Final = 8
@@ -58,9 +59,7 @@ _CLAIM_PATTERN: Final = _HEAD.pack(0, _CLAIM.size, RecordKind.CLAIM, 0, 0)[_CRC.
 
 
 class Position(NamedTuple):
-    """A byte position in the write-ahead log: a segment file number and an offset in that file.
-    Earlier positions compare as smaller.
-    """
+    """A byte position in the write-ahead log. Earlier positions compare as smaller."""
 
     segment: int
     offset: int
@@ -68,9 +67,7 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class IntactWrite:
-    """One atomic append that was read from the write-ahead log and has valid checksums. The field
-    ``end`` is the file offset at which the append ends.
-    """
+    """A write whose checksums are valid. It ends at the offset ``end``."""
 
     claim: Position
     frames: list[Frame]
@@ -79,7 +76,7 @@ class IntactWrite:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFile:
-    """An open segment, which is one of the numbered files of the write-ahead log."""
+    """An open segment."""
 
     number: int
     file: DiskFile
@@ -87,12 +84,12 @@ class SegmentFile:
 
     @property
     def name(self) -> str:
-        """The name of this segment's file in the write-ahead log directory."""
+        """The name of the file."""
         return segment_name(self.number)
 
 
 def segment_name(number: int) -> str:
-    """Return the file name of the write-ahead log segment with the given number.
+    """Return the file name of the segment `number`.
 
     >>> segment_name(3)
     '0000000000000003.wal'
@@ -109,23 +106,18 @@ def segment_number(name: str) -> int | None:
 
 
 def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> bytes:
-    """Return the header of the write-ahead log segment `number`. It holds magic bytes, the file
-    format version, the segment number, the file size and a checksum.
-
-    The header is written before the file is renamed to its final name.
-    """
+    """Return the prefix of the segment `number`."""
     start = _PREFIX.pack(_MAGIC, version, number, size_bytes)
     return start + _CRC.pack(extend(0, start))
 
 
 def check_prefix(data: bytes, number: int) -> None:
-    """Validate the header of a write-ahead log file whose content is `data`. Raise CorruptRecord if
-    the header is invalid, or if its segment number or file size differs from `number` or
-    ``len(data)``.
+    """Raise CorruptRecord unless `data` has a valid prefix that matches `number` and its length.
 
     Raise NewerFormat if the segment's format is too new.
     """
-    start, checksum = data[: _PREFIX.size], data[_PREFIX.size : PREFIX_BYTES]
+    start = data[: _PREFIX.size]
+    checksum = data[_PREFIX.size : PREFIX_BYTES]
     if checksum != _CRC.pack(extend(0, start)) or not start.startswith(_MAGIC):
         raise CorruptRecord(
             "the file does not start with a valid log segment header, so it is corrupt or is not "
@@ -143,19 +135,12 @@ def check_prefix(data: bytes, number: int) -> None:
 
 
 def write_bytes(frames: Sequence[Frame]) -> int:
-    """Return the number of bytes needed to append the encoded records `frames` to the write-ahead
-    log in one atomic write.
-    """
+    """Return the size of a write of `frames`, including its claim."""
     return _CLAIM_FRAME_BYTES + sum(_HEAD.size + len(body) for _, _, _, body in frames)
 
 
 def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> bytes:
-    """Return the bytes of one atomic append to the write-ahead log. The argument `frames` holds the
-    encoded records, and the argument `at` is the (segment, offset) where the bytes will be written.
-
-    The position up to which the log is already synced must be passed as `claim`. It is stored in
-    front of the records, so that recovery can detect the loss of synced data.
-    """
+    """Encode a write of `frames` for the position `at`. The log is synced up to `claim`."""
     number, offset = at
     parts: list[bytes] = []
     claim_body = _CLAIM.pack(*claim, write_bytes(frames))
@@ -169,9 +154,7 @@ def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> byte
 
 
 def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
-    """Return the record that starts at `offset` in `data`, the content of the log segment `number`.
-    Return None if the record is corrupt or extends beyond the offset `end`.
-    """
+    """Return the frame at `offset`, or None if it is corrupt or extends beyond `end`."""
     if offset + _HEAD.size > end:
         return None
     checksum, size, kind, group, replica = _HEAD.unpack_from(data, offset)
@@ -187,8 +170,9 @@ def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
 
 
 def write_at(data: bytes, number: int, offset: int) -> IntactWrite | None:
-    """Parse the atomic append that starts at `offset` in `data`, the content of the log segment
-    `number`. Return None if there is none, or if it is incomplete or corrupt.
+    """Return the write at `offset` in `data`, the content of the segment `number`.
+
+    Return None if there is none, or if it is incomplete or corrupt.
     """
     claim = _claim_at(data, number, offset)
     if claim is None:
@@ -219,9 +203,7 @@ def _claim_at(data: bytes, number: int, offset: int) -> tuple[Position, int] | N
 def bodies_of(
     data: bytes, number: int, kind: RecordKind, group: GroupId, replica: ReplicaId
 ) -> Iterator[bytes]:
-    """Search `data`, the content of the log segment `number`, for records with the given `kind`,
-    `group` and `replica`. Yield the body of each one whose checksum is valid.
-    """
+    """Yield the bodies of the intact frames in `data` with this `kind`, `group` and `replica`."""
     # Search for the part of the header that follows the checksum and length.
     pattern = _HEAD.pack(0, 0, kind, group, replica)[_KIND_OFFSET:]
     found = data.find(pattern)
@@ -233,10 +215,7 @@ def bodies_of(
 
 
 def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
-    """Yield the sync positions that are recorded in the log segment `number`. Each write has a
-    header that records how far the log was synced at that time. `data` is the segment's content,
-    and the search for valid headers starts at `offset`.
-    """
+    """Yield the intact claims in `data` from `offset` on, even those that follow corrupt bytes."""
     found = data.find(_CLAIM_PATTERN, offset + _CRC.size)
     while found >= 0:
         claim = _claim_at(data, number, found - _CRC.size)
@@ -246,17 +225,12 @@ def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
 
 
 def start_frames(previous_end: int, state: LogState) -> list[Frame]:
-    """Return the records with which a new write-ahead log segment starts. They store
-    `previous_end`, the offset at which the previous segment ends, and `state`, the node and replica
-    metadata.
-    """
+    """Return the frames of a segment's first write. The previous segment ends at `previous_end`."""
     return [(RecordKind.SEGMENT_START, 0, 0, _START.pack(previous_end)), *state.frames()]
 
 
 def decode_start(frames: Sequence[Frame]) -> tuple[int, LogState]:
-    """Decode `frames`, the first records of a write-ahead log segment. Return the end offset of the
-    previous segment and the node's metadata. Raise CorruptRecord if the records are invalid.
-    """
+    """Return the arguments of :func:`start_frames`. Raise CorruptRecord if `frames` are invalid."""
     if not frames or frames[0][0] != RecordKind.SEGMENT_START or len(frames[0][3]) != _START.size:
         raise CorruptRecord(
             "the write-ahead log segment does not begin with a valid segment start record"

@@ -21,6 +21,8 @@ FLUSH_SLACK_BYTES = MIB
 """The space that a flush needs in addition to its rows."""
 
 ROW_OVERHEAD_BYTES = 16
+"""The assumed size of a row in a file, in addition to its key and value."""
+
 HELD_BYTES_MAX = 64 << 30
 """The largest memtable that RocksDB supports."""
 
@@ -32,7 +34,9 @@ OPEN_FILES_MIN = 256
 """RocksDB may keep at least this many files open, whatever the limit of the process."""
 
 # RocksDB's defaults, which apply while space is plentiful.
-COMPACTION_BYTES, BASE_LEVEL_BYTES, FILE_BYTES = 1600 * MIB, 256 * MIB, 64 * MIB
+COMPACTION_BYTES = 1600 * MIB
+BASE_LEVEL_BYTES = 256 * MIB
+FILE_BYTES = 64 * MIB
 
 
 class SpaceGuard:
@@ -48,9 +52,13 @@ class SpaceGuard:
         self._step_bytes = 0
         self._held: dict[bytes, int] = {}
         """The value size of each held row. A flush writes only the newest version of a row."""
-        self._key_bytes = self._value_bytes = self._earlier_bytes = 0
+        self._key_bytes = 0
+        self._value_bytes = 0
+        self._earlier_bytes = 0
+        """The size of the unflushed rows from before holding or the running flush started."""
         self._is_memtable_limited = True
         self.is_holding = False
+        """Whether new rows stay in memory until a flush is requested."""
         self.is_paused = True
         """Whether automatic compactions are disabled."""
 
@@ -63,8 +71,9 @@ class SpaceGuard:
         # next check. Both must fit.
         self.is_paused = left <= (needed if has_readers else 0)
         if free_bytes < PLENTY_BYTES:
-            # Memtables need space for a flush and a compaction. Count their full size, so that the
-            # result does not fall when holding ends.
+            # Memtables need space twice: for a flush and for a compaction. `needed` already
+            # includes `flush_bytes`. Count their full size, so that the result does not fall when
+            # holding ends.
             left -= 2 * self._number("cur-size-all-mem-tables") - self.flush_bytes()
         is_low = left < 2 * self._config.disk_reserve_bytes
         self._change(
@@ -89,7 +98,9 @@ class SpaceGuard:
 
     def hold(self, is_holding: bool) -> None:
         """Start or end holding. A start disables RocksDB's flushes from the next memtable on."""
-        self._held, self._key_bytes, self._value_bytes = {}, 0, 0
+        self._held = {}
+        self._key_bytes = 0
+        self._value_bytes = 0
         self._earlier_bytes = self._number("cur-size-all-mem-tables")
         self.is_holding = is_holding
         if is_holding:
@@ -117,7 +128,8 @@ class SpaceGuard:
     def count_held(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Add `rows` to the size of the next flush."""
         for key, value in rows.items():
-            size, replaced = len(value or b""), self._held.get(key)
+            size = len(value or b"")
+            replaced = self._held.get(key)
             if replaced is None:
                 self._key_bytes += ROW_OVERHEAD_BYTES + len(key)
             self._value_bytes += size - (replaced or 0)
@@ -134,7 +146,9 @@ class SpaceGuard:
     def flush_started(self) -> None:
         """Count the rows that are written from now on towards the following flush."""
         self._earlier_bytes += self._key_bytes + self._value_bytes
-        self._held, self._key_bytes, self._value_bytes = {}, 0, 0
+        self._held = {}
+        self._key_bytes = 0
+        self._value_bytes = 0
 
     def flush_ended(self) -> None:
         """Stop counting the rows that the flush has written."""

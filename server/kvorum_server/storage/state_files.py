@@ -115,9 +115,9 @@ def intact_bytes(manifest: bytes) -> int:
     intact = 0
     offset = 0
     while True:
-        room = _BLOCK_BYTES - offset % _BLOCK_BYTES
-        if room < _FRAGMENT.size:  # padding
-            offset += room
+        block_rest = _BLOCK_BYTES - offset % _BLOCK_BYTES
+        if block_rest < _FRAGMENT.size:  # padding
+            offset += block_rest
         start = offset + _FRAGMENT.size
         if start > len(manifest):
             return intact

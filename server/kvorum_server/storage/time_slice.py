@@ -9,8 +9,7 @@ from typing import Final
 
 SLICE_SECONDS: Final = 0.01
 SHORT_SLICE_SECONDS: Final = 0.0001
-"""The shortest step of a scan. Any other request needs several turns, and each waits for a step.
-"""
+"""The shortest step of a scan. Other requests need several turns, and each waits for a step."""
 
 
 def stopped_clock() -> float:

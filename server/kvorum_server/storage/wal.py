@@ -1,6 +1,6 @@
 """The write-ahead log, which makes a node's votes and entries durable.
 
-All replicas of a node share one log, so one fdatasync covers the new records of all Raft groups.
+All replicas of a node share one log, so one fdatasync covers the new records of all groups.
 The log is replayed only at startup; ``retained_log.py`` reads entries for lagging followers.
 
 This module writes the log. ``record.py`` defines the records, ``segment.py`` the file format,
@@ -55,26 +55,16 @@ REWRITE_DIVISOR = 4
 class WriteAheadLog:
     """An open write-ahead log, created by :meth:`open`.
 
-    The log is a sequence of *segments*, files numbered from ``0000000000000001.wal``. Each segment
-    is filled with zeros when it is created, usually in advance. Once in use, it contains::
+    The log is a sequence of segments, numbered from ``0000000000000001.wal``. They are created
+    atomically, filled with zeros, and usually in advance.
 
-        prefix | write | write | ... | write | zeros
+    One ``append`` is one write, of which recovery accepts all records or none. A write never spans
+    segments. If it does not fit, it starts the next segment, which is made larger than usual if
+    necessary. The write's claim lets recovery determine whether unreadable data may have been
+    acknowledged.
 
-    The *prefix* is a header with the format version, the segment number and the file size. A newer
-    format is rejected with an error. Segments are created atomically, so a file without this header
-    or with the wrong size is corrupt.
-
-    A *write* holds the records of one ``append``, each with a checksum. Recovery accepts all of
-    these records or none. A write never spans segments. If it does not fit, it starts the next
-    segment, which is made larger than usual if necessary.
-
-    Each write starts with a 48-byte *claim*: the position up to which the log was already synced.
-    Claims let recovery determine whether unreadable data may have been acknowledged. When the log
-    is idle, :meth:`claim` records this position in a write that has no records.
-
-    The first write of a segment records where the previous segment ended. It also repeats all
-    current metadata: the node's identity, the removed replicas, and each replica's
-    ``ReplicaState``. Older segments are therefore needed only for their Raft log entries.
+    The first write of a segment repeats the live state, so older segments are needed only for their
+    entries.
 
     The methods ``append`` and ``claim`` run in the node's main thread, and ``sync`` runs in a
     background thread. The caller must ensure that these calls never overlap, which an assertion
@@ -104,9 +94,7 @@ class WriteAheadLog:
     )
 
     def __init__(self, disk: Disk, segment_bytes: int, found: FoundLog) -> None:
-        """Initialize the object from a write-ahead log that has already been read and repaired. Use
-        :meth:`open` instead of calling this constructor directly.
-        """
+        """Use :meth:`open` instead."""
         self._disk = disk
         self._segment_bytes = segment_bytes
         self._must_probe = False
@@ -120,19 +108,20 @@ class WriteAheadLog:
         self._durable_boot = found.state.boot
         self._extent = Extent(disk)
         self._claim = found.claim
+        """The highest claim written. Invariant: ``_claim <= _durable <= _end``."""
         self._records_end = found.end
+        """The end of the last write that has records."""
         self._unsynced: list[SegmentFile] = []
         self._syncing = False
         self._failed = False
         self._rewrite_did_not_fit = False
-        self._disk_bytes = sum(held.size_bytes for held in (*self._segments, *self._spares))
+        self._disk_bytes = sum(segment.size_bytes for segment in (*self._segments, *self._spares))
 
     @classmethod
     def open(
         cls, disk: Disk, *, segment_bytes: int, new_identity: Callable[[], int]
     ) -> tuple["WriteAheadLog", Recovered]:
-        """Open or create the write-ahead log in `disk`. Durably increment the log's counter of node
-        starts.
+        """Open or create the log in `disk`, and durably count this start of the node.
 
         Raise WalDamage, NewerFormat, DiskFailure, or NoSpaceLeft if the disk is too full to start.
         All files are closed on failure.
@@ -171,21 +160,17 @@ class WriteAheadLog:
 
     @property
     def durable_end(self) -> Position:
-        """The position up to which the write-ahead log is synced. Data before it survives a
-        crash.
-        """
+        """The position up to which the log is synced."""
         return self._durable
 
     @property
     def has_unsynced(self) -> bool:
-        """Whether the write-ahead log has appended data that is not yet synced to disk."""
+        """Whether some appended data is not synced yet."""
         return self._durable != self._end
 
     @property
     def reserve_ok(self) -> bool:
-        """Whether the write-ahead log has its full reserve of preallocated, empty segment files.
-        False means that the disk is too full to create them.
-        """
+        """Whether all spare segments exist. False means that the disk is too full for them."""
         return len(self._spares) >= SPARE_SEGMENTS
 
     @property
@@ -195,8 +180,8 @@ class WriteAheadLog:
 
     @property
     def segment_names(self) -> tuple[str, ...]:
-        """The names of the write-ahead log files that contain data, oldest first."""
-        return tuple(held.name for held in self._segments)
+        """The names of the segments that contain data, oldest first."""
+        return tuple(segment.name for segment in self._segments)
 
     def append(self, records: Sequence[Record]) -> None:
         """Write `records` atomically to the page cache. They are durable after the next ``sync``.
@@ -228,9 +213,8 @@ class WriteAheadLog:
         space.
         """
         self._check_usable()
-        # Every append also starts with such a marker, so only the last append can lack one.
-        # Corruption of that append goes undetected until its marker is written. This is an accepted
-        # risk.
+        # Every write starts with a claim, so only the last one can be unclaimed. Its corruption
+        # goes undetected until the claim is written. This is an accepted risk.
         if self._durable < self._records_end or self._claim >= self._records_end:
             return
         size = write_bytes([])
@@ -245,7 +229,8 @@ class WriteAheadLog:
         Return None if no segment holds any of their entries.
         """
         self._check_usable()
-        live, replicas = self._live, self._state.replicas
+        live = self._live
+        replicas = self._state.replicas
         located = [
             (live.segment_of(read.group, read.first), read)
             for read in reads
@@ -276,10 +261,10 @@ class WriteAheadLog:
         """
         self._check_usable()
         records: list[Record] = []
-        for group, held in self._state.replicas.items():
+        for group, replica in self._state.replicas.items():
             entries = logs.get(group, ())
             indexes = [entry.index for entry in entries]
-            if indexes != list(range(held.start_index + 1, held.last_index + 1)):
+            if indexes != list(range(replica.start_index + 1, replica.last_index + 1)):
                 return False
             if entries:
                 records += self._state.rewrite_records(group, entries)
@@ -324,10 +309,10 @@ class WriteAheadLog:
         if self._must_probe:
             self._must_probe = False
             self._probe()
-        for held in self._unsynced:
-            held.file.sync()
-            if held is not self._segments[-1]:
-                held.file.close()
+        for segment in self._unsynced:
+            segment.file.sync()
+            if segment is not self._segments[-1]:
+                segment.file.close()
         self._unsynced = []
         self._durable = self._end
         self._durable_boot = self._state.boot
@@ -340,22 +325,20 @@ class WriteAheadLog:
         assert not self._syncing, "closed during a sync"
         self._failed = True
         self._extent.close()
-        for held in (*self._unsynced, self._segments[-1], *self._spares):
-            held.file.close()
+        for segment in (*self._unsynced, self._segments[-1], *self._spares):
+            segment.file.close()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the write-ahead log's in-memory positions, file list or byte
-        counts are inconsistent.
-        """
+        """Raise AssertionError if the positions, segments or byte counts are inconsistent."""
         self._state.check_invariants()
         assert self._claim <= self._durable, f"claim {self._claim} of {self._durable}"
         assert self._durable <= self._end, f"durable {self._durable} beyond {self._end}"
         assert self._records_end <= self._end, f"records to {self._records_end} beyond {self._end}"
         assert self._end.segment == self._segments[-1].number, "the end is not in the last segment"
         assert self._end.offset <= self._segments[-1].size_bytes, "the end is beyond its segment"
-        numbers = [held.number for held in (*self._segments, *self._spares)]
+        numbers = [segment.number for segment in (*self._segments, *self._spares)]
         assert numbers == list(range(numbers[0], numbers[0] + len(numbers))), f"gap in {numbers}"
-        sizes = sum(held.size_bytes for held in (*self._segments, *self._spares))
+        sizes = sum(segment.size_bytes for segment in (*self._segments, *self._spares))
         assert self._disk_bytes == sizes, f"{self._disk_bytes} bytes counted, {sizes} held"
         assert self._live.segments() == [*self.retained.sizes, *numbers[: len(self._segments)]], (
             "the tracked segments differ"
@@ -365,14 +348,10 @@ class WriteAheadLog:
             assert not self._stragglers()[0], "a few entries keep a large log"
 
     def _check_usable(self) -> None:
-        """Raise AssertionError if the write-ahead log is being synced, is closed, or has had a
-        failed write or sync.
-        """
         assert not self._syncing, "the log is used during a sync"
         assert not self._failed, "the log is used after a failure or close"
 
     def _write(self, data: bytes) -> None:
-        """Append `data` to the current write-ahead log file, which must have enough space left."""
         current = self._segments[-1]
         number, offset = self._end
         assert offset + len(data) <= current.size_bytes, "a write across the end of a segment"
@@ -389,11 +368,7 @@ class WriteAheadLog:
             self._unsynced.append(current)
 
     def _ensure_space(self, size: int) -> None:
-        """Switch to the next write-ahead log file if `size` more bytes do not fit in the current
-        one.
-
-        If NoSpaceLeft is raised, the log is unchanged.
-        """
+        """Start the next segment if `size` bytes do not fit. NoSpaceLeft changes nothing."""
         if self._end.offset + size > self._segments[-1].size_bytes:
             self._start_segment(size)
 
@@ -489,9 +464,7 @@ class WriteAheadLog:
             raise DiskFailure("cannot write the write-ahead log", str(error)) from error
 
     def _allocate_spares(self) -> None:
-        """Preallocate empty write-ahead log files for later use. Stop when ``SPARE_SEGMENTS``
-        unused files exist or the disk is full.
-        """
+        """Create segments until there are ``SPARE_SEGMENTS`` spares or the disk is full."""
         while len(self._spares) < SPARE_SEGMENTS:
             number = self._segments[-1].number + len(self._spares) + 1
             try:
@@ -545,21 +518,21 @@ class WriteAheadLog:
         """
         if len(self._segments) == 1:
             return frozenset(), []
-        live, state = self._live, self._state
+        live = self._live
+        state = self._state
         groups = live.needed_by(self._segments[0].number, state)
-        holding = [held for held in self._segments if groups & live.needed_by(held.number, state)]
-        part = sum(held.size_bytes for held in holding)
+        holding = [
+            segment for segment in self._segments if groups & live.needed_by(segment.number, state)
+        ]
+        part = sum(segment.size_bytes for segment in holding)
         # This limits write amplification: entries are copied again only after the log has grown to
         # several times their size.
-        if part * REWRITE_DIVISOR > sum(held.size_bytes for held in self._segments):
+        if part * REWRITE_DIVISOR > sum(segment.size_bytes for segment in self._segments):
             return frozenset(), []
         return groups, holding
 
 
 def _create_log(disk: Disk, segment_bytes: int, identity: int) -> FoundLog:
-    """Create a new write-ahead log for the node with the id `identity`, by writing its first
-    segment file.
-    """
     assert identity > 0, "an identity is a positive number"
     state = LogState(identity, boot=1)
     start = encode_write(Position(1, PREFIX_BYTES), Position(1, 0), start_frames(0, state))
