@@ -24,9 +24,7 @@ from kvorum_server.transport.status import Status
 
 
 class NoLogin(enum.Enum):
-    """The access rule for a method that needs no user login. ``PUBLIC`` allows any caller, and
-    ``NODE_CERTIFICATE`` requires the TLS certificate of a cluster node.
-    """
+    """The access rule for a method that needs no login."""
 
     PUBLIC = enum.auto()
     NODE_CERTIFICATE = enum.auto()
@@ -105,9 +103,7 @@ ETCD_HEALTH_METHODS = ("etcdserverpb.Maintenance/Status", "etcdserverpb.Maintena
 
 
 class AuditWriter(Protocol):
-    """A callback that writes one audit log record: which user did what, from which address, and
-    with what outcome. ``AuditLog`` defines the records.
-    """
+    """Writes one audit log record. ``AuditLog`` defines the fields."""
 
     def __call__(
         self,
@@ -137,9 +133,7 @@ class Authorize(Protocol):
 
 
 def status_of(error: Error) -> Status:
-    """Return the gRPC status code for `error`, the reason why a call failed authentication or
-    authorization.
-    """
+    """Return the gRPC status for a failed authentication or authorization."""
     known = {
         PERMISSION_DENIED: Status.PERMISSION_DENIED,
         UNAUTHENTICATED: Status.UNAUTHENTICATED,
@@ -180,19 +174,13 @@ class CallGuard:
         return permissions is not None and permissions.is_administrator
 
     def token(self, identity: Identity | None) -> str:
-        """Return an authentication token with which this node sends requests on behalf of the user
-        `identity`. Return an empty string if there is no user or no token can be issued.
-        """
+        """Return a token for requests on behalf of `identity`, or "" if none can be issued."""
         if identity is None or not self._access.can_issue:
             return ""
         return self._access.issue(identity, INTERNAL_TOKEN_SECONDS)
 
     def denial(self, identity: Identity | None, capability: Capability) -> str | None:
-        """Return an error message if the user `identity` lacks the permission `capability`.
-        Otherwise return None.
-
-        Nothing is written to the audit log.
-        """
+        """Return an error message if `identity` lacks `capability`. Nothing is audited."""
         permissions = self._access.known_permissions(identity)
         error = None if permissions is None else authorize_capability(permissions, capability)
         return None if error is None else error.message
@@ -226,9 +214,10 @@ class CallGuard:
     def authorize(
         self, method: str, caller: RemoteCaller, is_recheck: bool = False
     ) -> Error | None:
-        """Check whether `caller` may call `method`. Return None if so, or the error to
-        reply with. A recheck of an admitted call is audited only if it fails, and ignores the
-        expiry of a renewable token.
+        """Return the error to reply with, or None if `caller` may call `method`.
+
+        A recheck of an admitted call is audited only if it fails, and ignores the expiry of a
+        renewable token.
         """
         required = requirement_of(method)
         if isinstance(required, Unlisted):
@@ -241,22 +230,25 @@ class CallGuard:
         node = caller.names.node if required == "status" or method in ETCD_HEALTH_METHODS else ""
         if isinstance(required, NoLogin) or (node and not self._access.is_removed_node(node)):
             return None
-        error, may_renew = None, is_renewable(caller.token)
+        may_renew = is_renewable(caller.token)
         identity = self._access.identify(
             caller.names.user, caller.token, allow_expired=is_recheck and may_renew
         )
-        if isinstance(identity, Error) and node and not caller.token:
-            reason = f"the certificate is of node {node}, which was removed from this cluster"
-            error, identity = Error(code=PERMISSION_DENIED, message=reason), None
-        elif isinstance(identity, Error):
-            error, identity = identity, None
+        error: Error | None
+        if isinstance(identity, Error):
+            error = identity
+            if node and not caller.token:  # a current member was admitted above
+                reason = f"the certificate is of node {node}, which was removed from this cluster"
+                error = Error(code=PERMISSION_DENIED, message=reason)
+            user = caller.names.user
         else:
             error = self._access.check_capability(identity, required)
-        if may_renew and error is None and identity is not None:
-            self._access.used_tokens.add(caller.token)
+            if may_renew and error is None and identity is not None:
+                self._access.used_tokens.add(caller.token)
+            user = caller.names.user if identity is None else identity.name
         if error is not None or (required in ("members", "backup") and not is_recheck):
             self._write_audit(
-                user=caller.names.user if identity is None else identity.name,
+                user=user,
                 address=caller.address,
                 via=caller.via,
                 act=method,

@@ -22,14 +22,13 @@ FIRST_REQUEST_SECONDS = 20.0
 """Timeout for the first HTTP/1.1 request."""
 
 CONNECTION_INFO = "kvorum.connection"
-"""The key to pass to ``transport.get_extra_info()`` to get the client's :class:`Connection`. Only
-the transports of non-gRPC HTTP/2 requests support this key.
+"""The key for ``transport.get_extra_info()`` that returns the client's :class:`Connection`. Only
+the transports of non-gRPC HTTP/2 requests support it.
 """
 
 
 class Connection:
-    """Tracks an incoming connection: the client's address and credentials, and the deadline for its
-    first request.
+    """An incoming connection's address, credentials, and deadline for the first request.
 
     `name` is the client's socket address, like ``socket.getpeername()``. `drop` is a callback that
     closes the connection before it is established, for example during the TLS handshake.
@@ -49,15 +48,14 @@ class Connection:
     ) -> None:
         # The address is a parameter because it cannot be read from the socket after a disconnect.
         self.caller = RemoteCaller(written(name))
-        """The client's address and, after the TLS handshake, the user or node name from the
-        client's certificate.
-        """
+        """The address and, after the TLS handshake, the names in the client's certificate."""
         self.network = network_of(name[0])
         self._entry = UnauthenticatedConnection(self.network, drop)
         self._unauthenticated = unauthenticated
         self._tls_policy = tls_policy
         self._on_end = on_end
         self._is_settled = False
+        """Whether the connection is authenticated or closed, and so needs no timeout."""
         self._timeout: asyncio.TimerHandle | None = None
         self.allow(HANDSHAKE_SECONDS)
         _drop(unauthenticated.enter(self._entry))
@@ -90,28 +88,18 @@ class Connection:
             self.drop()
 
     def check_tls(self, method: str) -> str | None:
-        """Check whether the node's TLS requirements allow this connection to call `method`. Return
-        None if they do.
-
-        Otherwise write the rejection to the audit log and return the reason.
-        """
+        """Return and audit the reason why the TLS policy forbids `method`, or return None."""
         reason = self._tls_policy.rejection_reason(self.caller, method)
         if reason is not None:
             self._tls_policy.rejected(self.caller, method, reason)
         return reason
 
     def calls(self, token: str) -> RemoteCaller:
-        """Return a ``RemoteCaller`` that identifies the client of one call on this connection.
-
-        The object holds the client's address, the names in its TLS certificate, and `token`.
-        `token` is the authentication token that the client sent with the call, or an empty string.
-        """
+        """Return the caller of one call, which presents `token` ("" for none)."""
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
     def allow(self, seconds: float) -> None:
-        """Start a timer that closes the connection if the client's first request does not arrive
-        within `seconds`.
-        """
+        """Restart the timeout for the first request, after which the connection is closed."""
         self.cancel_timeout()
         if not self._is_settled:
             loop = asyncio.get_running_loop()
@@ -123,20 +111,17 @@ class Connection:
             self._timeout.cancel()
 
     def buffered(self, size: int) -> None:
-        """Record that a total of `size` bytes of this connection's first request are in memory.
+        """Record that `size` bytes of the first request are in memory.
 
-        All unauthenticated connections share one memory limit. If that limit is now exceeded, close
-        some of them, possibly including this one.
+        This may evict unauthenticated connections, including this one.
         """
         _drop(self._unauthenticated.buffer(self._entry, size))
 
     def served(self, method: str) -> None:
-        """Record that the server has accepted a call of `method` on this connection, and cancel the
-        timeout for the first request. Idempotent.
+        """Record an accepted call of `method`, and cancel the timeout. Idempotent.
 
-        Unless `method` is public (it never needs a login), also try to mark the connection as
-        authenticated. An overloaded node closes only unauthenticated connections to stay within its
-        connection limits.
+        Unless `method` is public, also try to mark the connection as authenticated, which protects
+        it from eviction.
         """
         self.cancel_timeout()
         self._tls_policy.served(self.caller)
@@ -155,18 +140,14 @@ class Connection:
             self.cancel_timeout()
 
     def ended(self) -> None:
-        """Stop tracking this connection, which has closed, and remove it from the node's connection
-        limits. Idempotent.
-        """
+        """Stop counting this closed connection against the node's limits. Idempotent."""
         self._mark_authenticated()
         self._unauthenticated.leave(self._entry)
         self._on_end(self)
 
 
 class TrackedProtocol(asyncio.Protocol):
-    """Wraps an asyncio protocol, and reports the loss of its transport to the ``Connection`` object
-    that tracks the client.
-    """
+    """Wraps an asyncio protocol, and reports the loss of its transport to ``connection``."""
 
     connection: Connection
 
@@ -179,9 +160,7 @@ class TrackedProtocol(asyncio.Protocol):
         self.resume_writing = protocol.resume_writing  # type: ignore[method-assign]
 
     def begin(self, transport: asyncio.Transport, first: bytes = b"") -> None:
-        """Connect the wrapped asyncio protocol to `transport`, and pass it `first`, the bytes that
-        were already received.
-        """
+        """Start the wrapped protocol with the bytes that were already received (`first`)."""
         self._has_started = True
         self._protocol.connection_made(transport)
         self.connection.start_http1()
@@ -189,9 +168,7 @@ class TrackedProtocol(asyncio.Protocol):
             self._protocol.data_received(first)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Report the lost connection to the ``Connection`` object that tracks the client, and then
-        to the wrapped asyncio protocol.
-        """
+        """Notify ``connection``, and then the wrapped protocol."""
         self.connection.ended()
         if self._has_started:
             self._protocol.connection_lost(error)

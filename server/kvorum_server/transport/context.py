@@ -13,26 +13,19 @@ from kvorum_server.transport.status import Status
 
 
 class Transport(Protocol):
-    """The client or server side of a bidirectional stream. It reads and writes frames, each of
-    which is one message as bytes.
-    """
+    """One end of a bidirectional stream of frames. A frame is one serialized message."""
 
     def read(self) -> Awaitable[object]:
-        """Wait for the next message on the stream, and return it as bytes. Once the peer has
-        finished sending, return an end-of-stream marker instead, which can be any object other than
-        bytes.
-        """
+        """Return the next frame, or any object other than bytes once the peer has finished."""
         ...
 
     def write(self, frame: bytes, /) -> Awaitable[None]:
-        """Send `frame`, one serialized message, to the other end of the stream."""
+        """Send `frame`."""
         ...
 
 
 class ServicerContext(Transport, Protocol):
-    """A handler's interface to its call, over gRPC (``TaskCall``) or kvorum's own frame protocol
-    (``FramedCall``).
-    """
+    """A handler's interface to its call: a ``TaskCall`` (gRPC) or a ``FramedCall``."""
 
     @property
     def caller(self) -> RemoteCaller:

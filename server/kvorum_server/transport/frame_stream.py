@@ -15,16 +15,12 @@ Item = TypeVar("Item")
 
 
 class QueuedStream(ABC, Generic[Item]):
-    """The base class of a bidirectional stream that queues its outgoing messages until they can be
-    written to the connection.
-    """
+    """A bidirectional stream that queues its outgoing items until they can be written."""
 
     __slots__ = ("_is_write_requested", "_items", "is_closed", "waiting_bytes", "wake")
 
     batches_writes: ClassVar[bool] = True
-    """Whether the stream delays writing until the next event loop iteration, so that messages
-    queued in the meantime are sent together.
-    """
+    """Whether a write waits for the next event loop iteration, to include later items."""
 
     def __init__(self) -> None:
         self._items: list[Item] = []
@@ -38,18 +34,14 @@ class QueuedStream(ABC, Generic[Item]):
     # --- Outgoing queue ---
 
     def put(self, item: Item, size: int) -> None:
-        """Add `item`, an outgoing message of about `size` bytes, to the stream's send queue.
-        Discard the message if the stream is closed.
-        """
+        """Queue `item`, which has about `size` bytes. Discard it if the stream is closed."""
         if not self.is_closed:
             self._items.append(item)
             self.waiting_bytes += size
             self.wake()
 
     def request_write(self) -> None:
-        """Wake the stream's writer task even if the send queue is empty. The task then calls
-        :meth:`frames` to get the data to send.
-        """
+        """Make the driver call :meth:`frames` even if the queue is empty."""
         if not self.is_closed:
             self._is_write_requested = True
             self.wake()
@@ -65,13 +57,11 @@ class QueuedStream(ABC, Generic[Item]):
 
     @property
     def is_due(self) -> bool:
-        """Whether the stream's writer has work: items are queued, or :meth:`request_write` was
-        called.
-        """
+        """Whether the driver must call :meth:`frames`."""
         return bool(self._items) or self._is_write_requested
 
     def take(self) -> list[Item]:
-        """Remove all outgoing messages from the stream's send queue, and return them."""
+        """Empty the queue, and return its items."""
         items, self._items = self._items, []
         self.waiting_bytes = 0
         self._is_write_requested = False
@@ -81,9 +71,7 @@ class QueuedStream(ABC, Generic[Item]):
 
     @abstractmethod
     def receive(self, data: bytes) -> None:
-        """Handle `data`, one message received from the peer. If this method raises an exception,
-        the stream ends.
-        """
+        """Handle one frame from the peer. An exception ends the stream."""
 
     def receive_end(self) -> None:
         """Close the stream, because the peer has finished sending (a half-close)."""
@@ -91,13 +79,11 @@ class QueuedStream(ABC, Generic[Item]):
 
     @abstractmethod
     def frames(self) -> Iterable[bytes]:
-        """Empty the stream's send queue, and return its contents as serialized messages. The result
-        may be a lazy iterator.
-        """
+        """Empty the queue, and return its items as frames, possibly lazily."""
 
     def written(self) -> None:
-        """Do nothing. Subclasses override this to react after queued frames have been written."""
+        """Called after the frames have been written."""
 
 
 def _no_driver() -> None:
-    """Do nothing. This is a stream's wake-up callback until a task starts writing its output."""
+    """Ignore a wake-up."""

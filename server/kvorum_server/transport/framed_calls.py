@@ -62,9 +62,7 @@ class FramedCall:
         return frame
 
     async def write(self, frame: bytes, /) -> None:
-        """Send the response message `frame` to the client. Wait if the connection's write buffer is
-        full.
-        """
+        """Send `frame`, and wait if the write buffer is full."""
         self._report_accepted()
         await self._stream.write(frame)
 
@@ -74,33 +72,24 @@ class FramedCall:
         self._stream.post(frame)
 
     def _report_accepted(self) -> None:
-        """Notify the connection that the server has accepted this call, so that the connection
-        cancels its timeout for the first request. Do nothing if the connection was already
-        notified.
-        """
+        """Cancel the connection's timeout for the first request, at the first response."""
         if self._answered is not None:
             answered, self._answered = self._answered, None
             answered()
 
     @property
     def is_full(self) -> bool:
-        """Whether the connection's write buffer is full, so that the handler should
-        stop sending.
-        """
+        """Whether the write buffer is full, so that the handler should stop sending."""
         return self._stream.is_full
 
     async def abort(self, code: Status, details: str, /) -> NoReturn:
-        """End the stream with the status `code` and the one-line message `details`. Then raise
-        Aborted, which stops the handler.
-        """
+        """End the stream with a status and a one-line message, and raise Aborted."""
         self._stream.end(code.name, details)
         raise Aborted(details)
 
 
 class FrameServer:
-    """Serves calls over kvorum's own frame protocol. It selects a handler by a method name such as
-    ``KV/Session``.
-    """
+    """Selects the handler of each call by its method name, such as ``KV/Session``."""
 
     def __init__(
         self,
@@ -118,9 +107,7 @@ class FrameServer:
     def serve(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> Stream:
-        """Start serving a connection that uses kvorum's own frame protocol. `opening` is the first
-        line that the client sent, which names the method. `rest` holds the bytes received after it.
-        """
+        """Start serving a connection. `rest` holds the bytes received after `opening`."""
         is_complete = _is_complete(rest)
         if is_complete:
             connection.cancel_timeout()
@@ -159,9 +146,7 @@ class FrameServer:
             await stream.close()
 
     async def _handle(self, stream: Stream, call: FramedCall, method: str) -> None:
-        """Run the handler that is registered for `method`, and cancel the handler if the connection
-        is lost. Abort `call` with UNIMPLEMENTED if there is no such handler.
-        """
+        """Run the handler of `method` until it returns or the connection is lost."""
         handler = self.handlers.get(method)
         if handler is None:
             await call.abort(
@@ -187,4 +172,7 @@ def _unacknowledged_ms_max(method: str) -> int:
 
 
 def _is_complete(frame: bytes) -> bool:
-    return len(frame) >= HEAD.size and len(frame) >= HEAD.size + (HEAD.unpack_from(frame)[0] & ~END)
+    if len(frame) < HEAD.size:
+        return False
+    size: int = HEAD.unpack_from(frame)[0] & ~END
+    return len(frame) >= HEAD.size + size

@@ -66,7 +66,8 @@ class HandshakeQueue:
                 accepted = next(reversed(sockets))
                 is_open = _is_open(accepted)
                 self.remove(accepted, may_start=is_open)
-                started += is_open
+                if is_open:
+                    started += 1
         self._schedule()
 
 

@@ -54,9 +54,7 @@ class PortInUse(StorageError):
 
 
 class End(Protocol):
-    """The interface through which the listener closes an open connection at shutdown, whichever
-    protocol the connection uses.
-    """
+    """The node's end of an open connection of any protocol, which is closed at shutdown."""
 
     lost: "asyncio.Future[None]"
 
@@ -146,9 +144,7 @@ class Listener:
             connection.close_if_revoked()
 
     def keep(self, end: End) -> None:
-        """Register an open connection, so that :meth:`close` closes it at shutdown. The
-        registration is removed when the connection closes.
-        """
+        """Make :meth:`close` close `end`, unless it closes earlier."""
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))
 
@@ -159,9 +155,7 @@ class Listener:
         return task
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
-        """Forget the finished `task`. If it raised an exception, stop the node, because that
-        indicates a programming error.
-        """
+        """Forget `task`. An exception in it is a programming error, and stops the node."""
         self._tasks.discard(task)
         self._opening.discard(task)
         error = None if task.cancelled() else task.exception()
@@ -251,24 +245,19 @@ class Listener:
     # --- Routing ---
 
     def has(self, method: str) -> bool:
-        """Return whether a handler is registered for `method` in kvorum's own frame protocol."""
+        """Return whether the frame protocol has a handler for `method`."""
         return method in self._frames.handlers
 
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """Pass `connection` to the server for kvorum's own frame protocol. `opening` is the first
-        line that the client sent, and `rest` holds the bytes received after that line.
-        """
+        """Pass `connection` to the server of the frame protocol."""
         self._follow(self._frames.serve(connection, transport, opening, rest), connection)
 
     def serve_http(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """Pass `connection` to the HTTP/1.1 server, which is then responsible for closing it.
-        `first` holds the bytes already received. Reject a plaintext connection if the node requires
-        TLS.
-        """
+        """Pass `connection` to the HTTP/1.1 server, unless the TLS policy forbids it."""
         protocol = TrackedProtocol(self._http())
         protocol.connection = connection
         transport.set_protocol(protocol)
@@ -283,7 +272,7 @@ class Listener:
     def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """Pass `connection` to the HTTP/2 server. `first` holds the bytes already received."""
+        """Pass `connection` to the HTTP/2 server."""
         self._follow(self._http2.serve(connection, transport, first), connection)
 
     def _follow(self, end: End, connection: Connection) -> None:
@@ -293,9 +282,7 @@ class Listener:
 
 
 async def _listen(host: str, port: int) -> list[socket.socket]:
-    """Return a listening socket for each address of `host`. Raise OSError if `host` has no address
-    on this machine, or if `port` cannot be bound.
-    """
+    """Return a listening socket for each local address of `host`, or raise OSError."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE

@@ -14,9 +14,7 @@ from kvorum_server.config import Config, ConfigError
 AnyStream: TypeAlias = Stream | grpc_stream.GrpcStream
 Dial: TypeAlias = Callable[..., Awaitable[AnyStream]]
 DIALS: Mapping[str, Dial] = {"frames": stream.dial, "grpc": grpc_stream.dial}
-"""Maps each value of the option ``peer_transport`` to the function that opens a stream to another
-node with that protocol.
-"""
+"""The function that opens a stream, for each value of the option ``peer_transport``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,12 +103,9 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
 
 
 def _own_certificate_names(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Names:
-    """Return the names in this node's TLS certificate, as other nodes see them. The names are read
-    from an in-memory TLS handshake of the node with itself.
+    """Return the names in this node's certificate, as other nodes see them.
 
-    `dialling` is the client's SSL context, and `dialled` is the server's.
-
-    Raise SSLError if the handshake fails.
+    The node performs an in-memory handshake with itself, and raises SSLError if that fails.
     """
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = dialling.wrap_bio(to_client, to_server)

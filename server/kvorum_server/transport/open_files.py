@@ -17,9 +17,7 @@ STREAMS_DEFAULT_MAX = 32_768
 """Bounds the memory of client streams where the limit on open files is very high."""
 LIMIT_ADVISED = 4096
 FALLBACK_LIMIT = 10_240
-"""The soft limit on open files to set if the system does not allow raising the soft limit to the
-hard limit. This happens on macOS, where the hard limit is reported as unlimited.
-"""
+"""The soft limit to set where the hard limit cannot be used. macOS reports that as unlimited."""
 
 
 def raise_open_file_limit() -> None:
@@ -53,12 +51,7 @@ class FileBudget:
 
     @classmethod
     def of(cls, config: Config, limit: int | None = None) -> Self:
-        """Divide a limit of `limit` open files among the node's listening ports. The default for
-        `limit` is the current limit of this process.
-
-        The result holds the maximum number of connections to the main port (``main``), to the
-        optional port for health checks and metrics (``probes``), and to the optional DNS port
-        (``dns``).
+        """Divide `limit` open files, by default this process's limit, among the node's ports.
 
         >>> FileBudget.of(Config(), 1024)
         FileBudget(limit=1024, main=624, probes=0, dns=0)
@@ -90,11 +83,8 @@ class FileBudget:
         return config.client_connections_max or max(derived, config.client_calls_max)
 
     def warning(self, clients: int) -> str:
-        """Return a warning if the limit on open files is too low for `clients` client connections.
-        Otherwise return an empty string.
-        """
-        # Besides the clients, the port needs capacity for connections that have not authenticated
-        # yet.
+        """Return a warning if the limit on open files is too low for `clients`, or else ""."""
+        # The port also needs capacity for unauthenticated connections.
         if self.main >= clients + UNAUTHENTICATED_MAX:
             return ""
         return (

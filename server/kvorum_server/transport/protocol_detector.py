@@ -17,58 +17,48 @@ from kvorum_server.transport.connection import (
 
 PREFIX = b"kvorum/"
 HTTP_METHODS = (b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH ")
-"""The first bytes by which a client is recognized as using HTTP/1.1. An HTTP/2 client starts with
-``PRI `` instead.
-"""
+"""The first bytes of an HTTP/1.1 client. An HTTP/2 client starts with ``PRI ``."""
 TLS_HANDSHAKE = b"\x16"
 OPENING_BYTES_MAX = 300
-"""The maximum length, in bytes, of the first line that a client sends in kvorum's own protocol.
-This is enough for a method name and an authentication token of 200 characters.
-"""
+"""Enough for a method name and a token of 200 characters."""
 BYTES_PER_SECOND_MIN = 256 << 10
-"""The slowest upload rate, in bytes per second, that the server allows for when it computes the
-timeout for the first message on a new connection. Applies only to kvorum's own protocol.
-"""
+"""The slowest upload rate that the timeout for the first frame allows for."""
 
 
 @dataclass(frozen=True, slots=True)
 class Opening:
-    """The first line that a client sends in kvorum's own frame protocol. It holds the name of the
-    method to call and an optional authentication token.
-    """
+    """The first line that a client sends in the frame protocol."""
 
     method: str
     token: str = ""
 
     @classmethod
     def parse(cls, line: bytes) -> "Opening":
-        """Return the method name and token in `line`, the first line that a client sent. `line`
-        must not include the line terminator.
+        """Parse `line`, which has no line terminator.
 
         >>> Opening.parse(b"kvorum/1 KV/Session abc")
         Opening(method='KV/Session', token='abc')
         """
-        _, method, token, *_ = [*line.decode("ascii", "replace").split(" "), "", ""]
+        fields = line.decode("ascii", "replace").split(" ")
+        method = fields[1] if len(fields) > 1 else ""
+        token = fields[2] if len(fields) > 2 else ""
         return cls(method, token)
 
 
 class Routes(Protocol):
-    """The interface for handing a new connection to one of the node's three servers: HTTP/1.1,
-    HTTP/2, or kvorum's own frame protocol.
-    """
+    """The servers of the three protocols. `first` holds the bytes that were already received."""
 
     def has(self, method: str) -> bool:
-        """Return whether a handler is registered for `method` in kvorum's own frame protocol."""
+        """Return whether the frame protocol has a handler for `method`."""
         ...
 
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """Serve a connection that uses kvorum's own frame protocol instead of HTTP or gRPC.
+        """Serve a connection that uses the frame protocol.
 
-        `opening` is the client's first line, which names the method to call. `rest` holds the bytes
-        received after that line. These bytes include the complete first frame, unless the request
-        is already known to be invalid, for example because its method is unknown.
+        `rest` holds the bytes received after `opening`. They include the complete first frame,
+        unless the request is already known to be invalid.
         """
         ...
 
@@ -97,21 +87,15 @@ class ProtocolDetector(asyncio.Protocol):
         """The payload size of the first frame."""
         self._transport: asyncio.Transport
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """A future that completes when the connection closes, or when its protocol has been
-        detected and the matching server takes over.
-        """
+        """Completes when the connection closes, or when the server of its protocol takes over."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store `transport`, and record the TLS status and certificate names of the
-        new connection.
-        """
+        """Record the TLS status and certificate names of the new connection."""
         self._transport = cast(asyncio.Transport, transport)
         self._connection.reached(self._transport)
 
     def data_received(self, data: bytes) -> None:
-        """Buffer the received bytes until they show which protocol the client uses. Then pass the
-        connection to the server for that protocol.
-        """
+        """Buffer bytes until they show the protocol, and then pass the connection to its server."""
         first = self._first
         first += data
         if self._opening is None:
@@ -135,8 +119,7 @@ class ProtocolDetector(asyncio.Protocol):
             )
 
     def _can_dispatch(self, opening: Opening) -> bool:
-        """Return whether enough bytes have arrived to start or reject a call. `opening` is the
-        client's parsed first line, which names the method.
+        """Return whether enough bytes have arrived to start or reject the call of `opening`.
 
         Starting a call requires the complete first frame. A call can be rejected before then if its
         method is unknown, it fails the TLS check, or its frame header announces too large a size.

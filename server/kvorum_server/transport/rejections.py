@@ -10,9 +10,7 @@ LOG_INTERVAL_SECONDS = 10.0
 
 
 class Limit(enum.Enum):
-    """An enum of the kinds of limits on incoming connections. Each member's value is advice for the
-    operator, which is logged when that limit is reached.
-    """
+    """A limit on incoming connections. The value is the advice to log when it is reached."""
 
     OPEN_FILES = "raise the hard limit on open files (LimitNOFILE or 'ulimit -Hn'), and restart"
     PENDING_CONNECTIONS = "find the hosts with unused connections, or raise client_connections_max"

@@ -19,9 +19,7 @@ from kvorum_server.transport.http2.task_call import TaskCall
 from kvorum_server.transport.waiting import wait_for_any
 
 Direct: TypeAlias = Stream | FramedCall | TaskCall
-"""The transport types that pass received frames to a callback and can send frames without
-``await``. They avoid waking an asyncio task for each frame.
-"""
+"""The transports that pass received frames to a callback and send frames without ``await``."""
 
 
 class Wakeup:
@@ -56,9 +54,7 @@ class Wakeup:
             self._loop.call_soon(self._write, self._waiting, self._transport)
 
     def _write(self, waiting: "asyncio.Future[None]", transport: Direct) -> None:
-        """Write the stream's queued items to `transport`. If the transport's buffer fills or the
-        stream ends, complete the future `waiting`, which wakes the stream's writer task.
-        """
+        """Write the queued items. Wake the writer task if `transport` fills or the stream ends."""
         self._is_scheduled = False
         if waiting.done():
             return
@@ -94,9 +90,7 @@ class Wakeup:
         return True
 
     def frames(self) -> Iterable[bytes]:
-        """Return the stream's next outgoing frames. Frames left over from a write that filled the
-        transport's buffer come first.
-        """
+        """Return the frames left over from a write that filled the buffer, or else new ones."""
         unwritten, self._unwritten = self._unwritten, None
         return self._stream.frames() if unwritten is None else unwritten
 

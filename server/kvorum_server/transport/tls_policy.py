@@ -16,18 +16,14 @@ HOSTS_REPORTED_MAX = 256
 
 
 class PlainHosts:
-    """Reports the hosts that connect without TLS to a node that has TLS but still allows plaintext.
-    Each host is passed once to the callback ``report``.
-    """
+    """Reports each host that connects without TLS to a node that has TLS but allows plaintext."""
 
     def __init__(self, report: Callable[[str], object]) -> None:
         self._report = report
         self._reported: set[str] = set()
 
     def add(self, host: str) -> None:
-        """Report that `host` connected without TLS, by calling the callback given to the
-        constructor. Do nothing if the host was already reported.
-        """
+        """Report `host`, unless it was already reported."""
         if host not in self._reported:
             if len(self._reported) >= HOSTS_REPORTED_MAX:
                 self._reported.clear()
@@ -37,9 +33,7 @@ class PlainHosts:
 
 @dataclass(frozen=True, slots=True)
 class TlsPolicy:
-    """The node's TLS requirements for callers, such as whether plaintext is allowed and whether a
-    client certificate is required.
-    """
+    """The node's TLS requirements for callers."""
 
     is_enabled: bool = False
     allows_plaintext: bool = True
@@ -49,16 +43,10 @@ class TlsPolicy:
     is_revoked: Callable[[str], bool] = lambda _: False
     """Whether the certificate with this serial number is revoked."""
     rejected: Callable[[RemoteCaller, str, str], object] = lambda caller, method, reason: None
-    """A callback that writes to the audit log when a call is rejected for violating the TLS
-    requirements. Its arguments are the caller, the method name and the reason.
-    """
+    """Audits a call that violates this policy. Receives the caller, method and reason."""
 
     def rejection_reason(self, caller: RemoteCaller, method: str) -> str | None:
-        """Return a one-line reason if the node's TLS requirements forbid `caller` to call `method`.
-        Otherwise return None.
-
-        `method` is a method name such as ``KV/Session``, or an HTTP path.
-        """
+        """Return why `caller` may not call `method` (a method name or an HTTP path), or None."""
         if not self.is_enabled:
             return None
         if not caller.is_encrypted:
@@ -83,8 +71,6 @@ class TlsPolicy:
         return None
 
     def served(self, caller: RemoteCaller) -> None:
-        """Log the client's host if the client made a plaintext call although this node has TLS
-        configured. Call this after accepting a call from `caller`.
-        """
+        """Report the host of an accepted call that could have used TLS but did not."""
         if self.is_enabled and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.add(caller.host)

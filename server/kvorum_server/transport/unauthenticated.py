@@ -20,8 +20,10 @@ that use HTTP/1.1, whose server has few slots.
 """
 UNAUTHENTICATED_BYTES_MAX = 64 << 20
 """The limit on the buffered bytes of first requests."""
-PLAIN_OVERHEAD_BYTES, TLS_OVERHEAD_BYTES = 32 << 10, 128 << 10
-"""The memory of an idle connection, rounded up."""
+PLAIN_OVERHEAD_BYTES = 32 << 10
+"""The memory of an idle connection without TLS, rounded up."""
+TLS_OVERHEAD_BYTES = 128 << 10
+"""Likewise, with TLS."""
 TLS_CONNECTIONS_MIN = 2048
 """The limit on the total overhead allows at least this number of TLS connections."""
 
@@ -39,9 +41,7 @@ class UnauthenticatedConnection:
     drop: Callable[[], object]
     """Closes the connection."""
     buffered_bytes: int = 0
-    """The number of bytes of this connection's first request that are held in memory. It is 0 once
-    the client has authenticated.
-    """
+    """The bytes of the first request that are in memory."""
     overhead_bytes: int = PLAIN_OVERHEAD_BYTES
     files: int = 1
 
@@ -57,7 +57,8 @@ class _BySource:
         return connection in self.groups.get(connection.network, ())
 
     def add(self, connection: UnauthenticatedConnection) -> None:
-        self.count += connection not in self
+        if connection not in self:
+            self.count += 1
         self.groups.setdefault(connection.network, {})[connection] = None
 
     def discard(self, connection: UnauthenticatedConnection) -> None:
@@ -96,7 +97,8 @@ class UnauthenticatedConnections:
         self._overhead_bytes_max = max(clients_max, TLS_CONNECTIONS_MIN) * TLS_OVERHEAD_BYTES
         self._overhead_bytes = 0
         self._bytes_max = bytes_max
-        self._all, self._http1 = _BySource(), _BySource()
+        self._all = _BySource()
+        self._http1 = _BySource()
         self.buffered_bytes = 0
         self.files = 0
         """File descriptors used by all connections, authenticated or not."""
@@ -124,9 +126,7 @@ class UnauthenticatedConnections:
     def buffer(
         self, connection: UnauthenticatedConnection, size: int
     ) -> list[UnauthenticatedConnection]:
-        """Record that `connection` has `size` bytes of received data in memory. Return the
-        connections that must be closed to stay within the limits for unauthenticated connections.
-        """
+        """Record that `connection` has `size` bytes of received data in memory."""
         if connection in self._all:
             self.buffered_bytes += size - connection.buffered_bytes
             connection.buffered_bytes = size
@@ -146,9 +146,7 @@ class UnauthenticatedConnections:
         return self._authenticated_files, self._client_files_max
 
     def mark_authenticated(self, connection: UnauthenticatedConnection) -> None:
-        """Mark a connection as authenticated, so that it is not closed to make space for new ones.
-        Idempotent.
-        """
+        """Protect `connection` from eviction. Idempotent."""
         if connection in self._all:
             self._all.discard(connection)
             self._http1.discard(connection)
@@ -158,9 +156,7 @@ class UnauthenticatedConnections:
             connection.buffered_bytes = 0
 
     def leave(self, connection: UnauthenticatedConnection) -> None:
-        """Stop counting `connection`, which has closed, against the limits on connections, memory
-        and file descriptors. Idempotent.
-        """
+        """Stop counting the closed `connection`. Idempotent."""
         self.mark_authenticated(connection)
         self.files -= connection.files
         self._authenticated_files -= connection.files

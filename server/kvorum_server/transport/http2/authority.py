@@ -31,17 +31,14 @@ HUFFMAN_PREFIXES: Final = (
 
 
 class AuthorityRepair:
-    """Replaces invalid ``:authority`` headers in the bytes that a client sends on one HTTP/2
-    connection.
-    """
+    """Repairs the bytes that a client sends on one HTTP/2 connection."""
 
     def __init__(self) -> None:
         self.is_needed = True
-        """Whether received bytes must still be checked for invalid ``:authority`` headers. It
-        becomes False if the connection's first request has no invalid one.
-        """
+        """False once the connection's first request has turned out to need no repair."""
         self._is_first_request = True
         self._pass_bytes = PREFACE_BYTES
+        """The number of bytes to pass on before the next frame header."""
         self._incomplete = b""
 
     def filter(self, data: bytes) -> bytes:
@@ -49,7 +46,8 @@ class AuthorityRepair:
 
         An incomplete frame header or HEADERS frame is held back and returned by a later call.
         """
-        buffer, start = bytearray(self._incomplete + data), self._pass_bytes
+        buffer = bytearray(self._incomplete + data)
+        start = self._pass_bytes
         while self.is_needed and start + FRAME_HEADER_BYTES <= len(buffer):
             length = int.from_bytes(buffer[start : start + 3])
             end = start + FRAME_HEADER_BYTES + length
@@ -62,7 +60,8 @@ class AuthorityRepair:
             start = end
         if not self.is_needed:
             start = len(buffer)
-        self._pass_bytes, self._incomplete = max(start - len(buffer), 0), bytes(buffer[start:])
+        self._pass_bytes = max(start - len(buffer), 0)
+        self._incomplete = bytes(buffer[start:])
         return bytes(buffer[:start])
 
 
@@ -71,8 +70,11 @@ def _repair(buffer: bytearray, start: int, end: int) -> bool:
     whether there was one.
     """
     flags = buffer[start + 4]
-    start += FRAME_HEADER_BYTES + bool(flags & PADDED_FLAG)
-    start += PRIORITY_BYTES if flags & PRIORITY_FLAG else 0
+    start += FRAME_HEADER_BYTES
+    if flags & PADDED_FLAG:
+        start += 1  # the length of the padding
+    if flags & PRIORITY_FLAG:
+        start += PRIORITY_BYTES
     block = buffer[start:end]
     try:
         length_at = _find_authority(block)
@@ -101,7 +103,7 @@ def _find_authority(block: bytearray) -> int:
             _, offset = _read_integer(block, offset, 7)
         elif first & 0xE0 == 0x20:  # a table size update
             _, offset = _read_integer(block, offset, 5)
-        else:
+        else:  # a literal field: its name as an index or a string, then its value as a string
             name_index, offset = _read_integer(block, offset, 6 if first & 0x40 else 4)
             for _ in range(1 if name_index else 2):
                 length, offset = _read_integer(block, offset, 7)

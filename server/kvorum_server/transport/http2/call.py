@@ -23,9 +23,7 @@ from kvorum_server.transport.status import Metadata, Status
 NEVER: Final = float("inf")
 
 CALL_BYTES: Final = 1 << 10
-"""The approximate number of bytes of memory that one open HTTP/2 stream uses, including its state
-in libnghttp2.
-"""
+"""The approximate memory of one open stream, including its state in libnghttp2."""
 
 UNARY: Final = 0
 """The request is exactly one message, which is delivered when the client half-closes."""
@@ -34,38 +32,28 @@ UNARY_OPEN: Final = 1
 keeps its side open until the response.
 """
 STREAMING: Final = 2
-"""The kind of gRPC call in which the client sends any number of messages. Each message is passed to
-the call's handler as soon as it has arrived.
-"""
+"""The client sends any number of messages. Each is delivered as soon as it has arrived."""
 PLAIN: Final = 3
 """The request is not gRPC. Its whole body is delivered as one message."""
 
 
 class CallHandler(Protocol):
-    """The callbacks that serve one HTTP/2 call, such as a gRPC call. None of them is invoked after
-    the call has finished or been cancelled.
-    """
+    """The callbacks that serve one call. None is invoked after it has ended."""
 
     def received(self, message: bytes) -> None:
-        """Handle `message`, one complete request message that the client sent on this call."""
+        """Handle one complete request message."""
         ...
 
     def half_closed(self) -> None:
-        """Handle the client's half-close of a streaming call: no more request messages will
-        arrive.
-        """
+        """Handle the end of a streaming request."""
         ...
 
     def writable(self) -> None:
-        """Resume sending responses. This callback is invoked when the send capacity that the
-        handler requested with :meth:`Call.wait_for_capacity` becomes available.
-        """
+        """Resume sending after :meth:`Call.wait_for_capacity`."""
         ...
 
     def cancelled(self) -> None:
-        """Stop serving the call, because it has ended early. For example, the client has cancelled
-        the call, the connection has closed, or the server has aborted the call with an error.
-        """
+        """Stop serving the call, which the client, the server or a disconnect has ended early."""
         ...
 
 
@@ -81,31 +69,24 @@ class CallCounts:
 
 
 class CallContext:
-    """The state that all calls on one HTTP/2 connection share, such as the HTTP/2 state machine and
-    the counts of buffered bytes.
-    """
+    """The state that all calls on one HTTP/2 connection share."""
 
     def __init__(self, engine: Engine, outbox: Outbox, requests: RequestBudget) -> None:
         self.engine = engine
         self.outbox = outbox
         self.requests = requests
         self.now = 0.0
-        """The monotonic time, in seconds, at which this connection last received data or a timer
-        tick.
-        """
+        """The monotonic time of the last received data or tick, in seconds."""
         self.request_bytes = 0
-        """The number of bytes that the requests on this connection currently hold in memory."""
+        """The memory that the requests on this connection hold."""
         self.unsent_responses = 0
-        """The number of calls that have finished but whose HTTP/2 stream is still open, usually
-        because the response is not fully sent yet.
-        """
+        """The number of finished calls whose stream is still open, usually with unsent data."""
         self.half_open: list[Call] = []
         """The calls that the server has ended before the client finished sending its request."""
 
 
 class Call:
-    """One request and its response on an HTTP/2 stream. The object exists from the arrival of the
-    request headers until the stream is closed.
+    """One request and its response, from the request headers until the stream is closed.
 
     The methods that send do nothing once the call is over, so a handler needs no checks.
     """
@@ -114,9 +95,7 @@ class Call:
         self._context = context
         self.stream_id = stream_id
         self.handler: CallHandler | None = None
-        """The object that receives this call's request messages. None before the call is routed and
-        after it has ended.
-        """
+        """None before the call is routed and after it has ended."""
         self.recheck: Callable[[Call], None] | None = None
         """Authorizes the call again, and ends it on failure."""
         self.counts: CallCounts | None = None
@@ -126,9 +105,8 @@ class Call:
         self.deadline = NEVER
         self.encoding = b""
         self.pinned_bytes = 0
-        """The number of bytes that this call keeps in memory besides its receive buffer, such as a
-        request that its handler still holds. They count against the node's memory limit for
-        requests.
+        """The memory besides the receive buffer that counts against the ``RequestBudget``, such as
+        a request that the handler still holds.
         """
         self.is_over = False
         self.is_half_closed = False
@@ -144,9 +122,7 @@ class Call:
     # --- Receiving ---
 
     def receive(self, data: bytes, is_last: bool) -> None:
-        """Process `data`, the payload of an HTTP/2 DATA frame, and pass any complete request
-        messages to the call's handler. `is_last` marks the end of the request.
-        """
+        """Process the payload of a DATA frame, and deliver the messages that it completes."""
         self.is_half_closed = is_last
         size = len(data)
         if self._is_paused:
@@ -165,16 +141,13 @@ class Call:
         self._deliver()
 
     def pause_reading(self) -> None:
-        """Stop passing request messages to the handler, and stop replenishing the HTTP/2 flow
-        control window, so that the client eventually stops sending.
-        """
+        """Stop delivering messages and replenishing the flow control window."""
         self._is_paused = True
 
     def resume_reading(self) -> None:
-        """Resume passing request messages to the call's handler and replenishing the HTTP/2 flow
-        control window. This undoes :meth:`pause_reading`.
-        """
-        self._is_paused, self.received_at = False, self._context.now
+        """Undo :meth:`pause_reading`."""
+        self._is_paused = False
+        self.received_at = self._context.now
         if self._unacknowledged_bytes:
             self._acknowledge(self._unacknowledged_bytes)
             self._unacknowledged_bytes = 0
@@ -188,7 +161,6 @@ class Call:
             return
 
     def _deliver(self) -> None:
-        """Pass the complete request messages in the receive buffer to the call's handler."""
         buffer = self._buffer
         if buffer is None:
             return
@@ -263,32 +235,34 @@ class Call:
     # --- Memory ---
 
     def account(self) -> None:
-        """Recompute how much memory this call's request uses, and update the node's total for all
-        requests. If the total exceeds its limit, this call may be aborted with an overload error.
-        """
+        """Report this call's memory to the ``RequestBudget``, which may evict the call."""
         size = 0
         if not self.is_over:
             # A message that was passed to the call's handler counts here only if the handler adds
             # it with `pin`. Otherwise the handler's own limits apply.
-            size = self.pinned_bytes + (0 if self.has_request else CALL_BYTES)
-            size += 0 if self._buffer is None else len(self._buffer)
-        context, held = self._context, self._held_bytes
+            size = self.pinned_bytes
+            if not self.has_request:
+                size += CALL_BYTES
+            if self._buffer is not None:
+                size += len(self._buffer)
+        context = self._context
+        held = self._held_bytes
         if size == held:
             return
         self._held_bytes = size
         context.request_bytes += size - held
         if size < held:
+            # A call that shrinks is making progress, so its age in the budget restarts.
             context.requests.release(self, held)
             held = 0
         if size:
             context.requests.grow(self, size - held, context.now)
+            # One connection may use only half of the node's budget.
             if context.request_bytes > context.requests.bytes_max // 2:
                 self.evict()
 
     def pin(self, size: int) -> None:
-        """Add `size` bytes to this call's recorded memory use, or subtract them if `size` is
-        negative. These bytes count against the node's memory limit for requests.
-        """
+        """Add `size`, which may be negative, to ``pinned_bytes``."""
         self.pinned_bytes += size
         self.account()
 
@@ -304,25 +278,20 @@ class Call:
         return outbox.admits(size) or (size <= SMALL_REPLY_BYTES and outbox.has_headroom())
 
     def can_send(self, size: int) -> bool:
-        """Return whether the limits on unsent data allow this call to queue a response message of
-        `size` bytes.
-        """
+        """Return whether the limits on unsent data allow a message of `size` bytes."""
         return self._context.outbox.has_capacity(self.stream_id, size)
 
     def wait_for_capacity(self, size: int) -> None:
-        """Register a callback without blocking: the ``writable`` method of this call's handler is
-        called once a message of `size` bytes may be sent.
-        """
+        """Call the handler's ``writable`` once a message of `size` bytes may be sent."""
         if not self.is_over:
             self._context.outbox.wait(self.stream_id, size)
 
     def respond(self, message: bytes) -> None:
-        """Send `message` as the response of a unary gRPC call, and finish the call with the status
-        OK.
-        """
+        """Send the response of a unary gRPC call, and finish the call with the status OK."""
         if self.is_over:
             return
-        engine, stream_id = self._context.engine, self.stream_id
+        engine = self._context.engine
+        stream_id = self.stream_id
         if self.counts is not None:
             self.counts.sent_bytes += len(message)
             self.counts.ended[0] += 1
@@ -364,9 +333,7 @@ class Call:
             return
 
     def send_body(self, data: bytes) -> None:
-        """Queue `data` as the next part of this call's HTTP/2 response body. Do nothing if the call
-        has ended.
-        """
+        """Queue `data` as the next part of the response body."""
         if self.is_over or not data:
             return
         self._context.outbox.added(len(data))
@@ -382,9 +349,7 @@ class Call:
         self.finish_with(trailers if self._has_sent_headers else RESPONSE_HEADERS + trailers)
 
     def finish_with(self, headers: Headers) -> None:
-        """End the response by sending `headers`: as trailers if the response headers were already
-        sent, otherwise as a headers-only response.
-        """
+        """End the response with `headers`, which are trailers if headers were already sent."""
         if self.is_over:
             return
         engine = self._context.engine
@@ -415,9 +380,7 @@ class Call:
             handler.cancelled()
 
     def reset(self, error_code: int) -> None:
-        """Reset this call's HTTP/2 stream (RST_STREAM) and cancel the call's handler. Unsent
-        response messages are discarded.
-        """
+        """Reset the stream, discard its unsent messages, and cancel the handler."""
         self._context.outbox.added(0)
         try:
             self._context.engine.reset_stream(self.stream_id, error_code)
@@ -427,9 +390,7 @@ class Call:
             self._cancel()
 
     def closed(self) -> None:
-        """Clean up after the call's HTTP/2 stream or connection has closed. If the call was still
-        running, cancel its handler.
-        """
+        """Handle the close of the stream or connection, which cancels a running handler."""
         if not self.is_over:
             self._cancel()
         self._context.unsent_responses -= 1
@@ -443,7 +404,8 @@ class Call:
     def _cancel(self) -> None:
         if not self.is_over:
             self._count_end(Status.CANCELLED)
-            handler, self.is_half_closed = self.handler, True
+            handler = self.handler
+            self.is_half_closed = True
             self._end(0)
             if handler is not None:
                 handler.cancelled()
@@ -453,11 +415,11 @@ class Call:
             self.counts.ended[status.value] += 1
 
     def _end(self, queued_bytes: int) -> None:
-        """Finish the call, detach its handler and release its request's memory. `queued_bytes` of
-        final response data are added to the connection's unsent bytes.
-        """
+        """Detach the handler, release the request, and count the response's last `queued_bytes`."""
         context = self._context
-        self.is_over, self.handler, self._buffer = True, None, None
+        self.is_over = True
+        self.handler = None
+        self._buffer = None
         context.unsent_responses += 1
         context.outbox.added(queued_bytes)
         if not self.is_half_closed:
@@ -469,17 +431,13 @@ class Call:
 
 
 def _is_one_message(data: bytes) -> bool:
-    """Return whether `data` is exactly one uncompressed gRPC message, including its length
-    prefix.
-    """
+    """Return whether `data` is exactly one uncompressed message with its prefix."""
     size = len(data) - PREFIX_BYTES
     return size >= 0 and data[:PREFIX_BYTES] == PREFIX.pack(0, size)
 
 
 def _end_of_message(buffer: bytearray) -> int:
-    """Return the end offset of the first length-prefixed gRPC message in `buffer`. The offset
-    exceeds ``len(buffer)`` if the message is incomplete.
-    """
+    """Return the offset at which the first message ends, which may be beyond `buffer`."""
     if len(buffer) < PREFIX_BYTES:
         return PREFIX_BYTES
     is_compressed, size = PREFIX.unpack_from(buffer)

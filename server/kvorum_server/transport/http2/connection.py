@@ -34,9 +34,7 @@ from kvorum_server.transport.http2.outbox import PROGRESS_BYTES_MIN, Outbox
 from kvorum_server.transport.status import Status
 
 Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
-"""The type of a callback that receives a new call and its request headers. The callback either
-attaches a handler to the call or rejects the call. It may raise BadRequest.
-"""
+"""Attaches a handler to a new call, given its headers, or rejects it. May raise BadRequest."""
 
 TICK_SECONDS: Final = 0.25
 STALL_TICKS: Final = 4
@@ -61,9 +59,7 @@ SHUTDOWN_PING: Final = b"shutdown"
 
 
 class Http2Connection:
-    """The server side of one HTTP/2 connection, without socket I/O. The callback ``wake`` is called
-    when :meth:`data_to_send` has bytes for the socket.
-    """
+    """One connection. `wake` is called when :meth:`data_to_send` has bytes for the socket."""
 
     def __init__(
         self,
@@ -82,16 +78,12 @@ class Http2Connection:
         self._context = CallContext(self._engine, self.outbox, requests)
         self._calls: dict[int, Call] = {}
         self.is_closed = False
-        """Whether the HTTP/2 connection has ended. If so, the server must close the socket after
-        writing the remaining output.
-        """
+        """Whether the socket must be closed after writing the remaining output."""
         self.is_broken = False
         """Whether the socket must be closed immediately, without sending the remaining output."""
         self._ticks = self._silent_ticks = 0
         self._sent_bytes = 0
-        """The number of response body bytes sent since the server last checked whether the client
-        is still reading.
-        """
+        """The response body bytes sent since the last check for stalls."""
         self._stuck_checks = self._penalty_ends_at_tick = 0
         self._is_transport_full = False
         self._needs_shutdown_ping = self._has_sent_notice = self._has_sent_goaway = False
@@ -99,10 +91,9 @@ class Http2Connection:
     # --- Input ---
 
     def receive(self, data: bytes, now: float) -> int:
-        """Process `data`, bytes received from the client. Return the number of new
-        calls in `data`.
-        """
-        self._context.now, self._silent_ticks = now, 0
+        """Process bytes from the client, and return the number of calls that they start."""
+        self._context.now = now
+        self._silent_ticks = 0
         if self._authority_repair.is_needed:
             data = self._authority_repair.filter(data)
         started: list[Call] = []
@@ -207,12 +198,12 @@ class Http2Connection:
         return True
 
     def flushed(self, buffered_bytes: int) -> None:
-        """Recount this connection's unsent bytes after a socket write, and resume the calls that
-        were waiting for send capacity and now have it.
+        """Recount the unsent bytes after a write, and resume the calls that now have capacity.
 
-        `buffered_bytes` is the size of the transport's write buffer after the flush.
+        `buffered_bytes` is the size of the transport's write buffer.
         """
-        outbox, self._is_transport_full = self.outbox, buffered_bytes > 0
+        outbox = self.outbox
+        self._is_transport_full = buffered_bytes > 0
         overhead = CALL_BYTES * self._context.unsent_responses
         outbox.flushed(self._engine.queued_body_size() + buffered_bytes + overhead)
         if not outbox.unsent_bytes:
@@ -223,17 +214,13 @@ class Http2Connection:
                 handler.writable()
 
     def transport_drained(self) -> None:
-        """Restart the timeouts that detect a client that sends nothing or reads nothing. The
-        socket's write buffer has drained, which shows that the client is reading.
-        """
+        """Restart the timeouts, because a drained write buffer shows that the client reads."""
         self._silent_ticks = self._stuck_checks = 0
 
     # --- Time ---
 
     def tick(self, now: float) -> None:
-        """Enforce the connection's timeouts. The server calls this every TICK_SECONDS, and then
-        writes any pending output.
-        """
+        """Enforce the timeouts. The server calls this every TICK_SECONDS, and then flushes."""
         if self.is_closed:
             return
         self._context.now = now
@@ -269,13 +256,17 @@ class Http2Connection:
         stalled = outbox.find_stalled(self._calls, STALL_CHECKS_MAX)
         # The connection has stalled if it has unsent data but sends almost none of it, in several
         # consecutive runs of this method.
-        is_stuck = outbox.unsent_bytes > 0 and self._sent_bytes < PROGRESS_BYTES_MIN
-        self._stuck_checks, self._sent_bytes = self._stuck_checks + 1 if is_stuck else 0, 0
+        if outbox.unsent_bytes > 0 and self._sent_bytes < PROGRESS_BYTES_MIN:
+            self._stuck_checks += 1
+        else:
+            self._stuck_checks = 0
+        self._sent_bytes = 0
         if self._replies.is_full:
             for stream_id in stalled:
                 self._calls[stream_id].reset(ENHANCE_YOUR_CALM)
                 self._penalty_ends_at_tick = self._ticks + PENALTY_TICKS
             if stalled and not self._is_transport_full:
+                # The socket still accepts data, so only those streams were stuck.
                 self._stuck_checks = 0
             elif self._stuck_checks > STALL_CHECKS_MAX + 1:
                 self._break()
@@ -292,9 +283,7 @@ class Http2Connection:
             self._queue(self._engine.send_shutdown_notice)
 
     def stop_accepting_calls(self) -> None:
-        """Send the final HTTP/2 GOAWAY of a graceful shutdown. The node does not serve calls that
-        arrive afterwards, so the client may safely retry them on another node.
-        """
+        """Send the final GOAWAY. Later calls are not served, so the client may retry them."""
         if not (self.is_closed or self._has_sent_goaway):
             self._has_sent_goaway = True
             self._queue(self._engine.send_goaway)

@@ -46,9 +46,7 @@ FRAME_BYTES_MAX: Final = 64 << 10
 
 
 def start_engine(streams_max: int) -> Engine:
-    """Create and return the server-side HTTP/2 state machine for a new connection. The connection
-    allows `streams_max` concurrent calls.
-    """
+    """Return the engine of a new connection that allows `streams_max` concurrent calls."""
     # A client may cancel all of its calls together, and does so whenever their deadlines expire.
     # The default rate limits would treat that as an attack.
     cancellations = (4 * streams_max, streams_max)

@@ -21,11 +21,8 @@ RESPONSE_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"ap
 OK_TRAILERS: Final[Headers] = [(b"grpc-status", b"0")]
 
 STATUS_MESSAGE_BYTES_MAX: Final = 2000
-"""The maximum length, in bytes, of the error text in the ``grpc-message`` trailer. A longer text is
-truncated.
-
-Even if percent-encoding triples this length, the text fits in the 8 KiB of metadata that clients
-accept by default.
+"""The length at which ``grpc-message`` is truncated. Even if percent-encoding triples it, the text
+fits in the 8 KiB of metadata that clients accept by default.
 """
 UNESCAPED: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
@@ -38,15 +35,11 @@ INFLATE_STEP_BYTES: Final = 16 << 10
 
 UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 TIMEOUT_DIGITS_MAX: Final = 18
-"""The maximum number of digits accepted in a ``grpc-timeout`` header. The gRPC specification allows
-only 8, but some clients send more.
-"""
+"""The gRPC specification allows only 8 digits in ``grpc-timeout``, but some clients send more."""
 
 
 class BadRequest(Exception):
-    """A request violates the gRPC protocol or a limit. The attribute ``status`` is the gRPC status
-    code with which the call ends.
-    """
+    """A request violates the gRPC protocol or a limit, so its call ends with ``status``."""
 
     def __init__(self, status: Status, message: str, code: str = "MALFORMED") -> None:
         super().__init__(message)
@@ -55,17 +48,13 @@ class BadRequest(Exception):
 
 
 def overloaded(resource: str) -> BadRequest:
-    """Return the error for a request that is rejected because the node has reached its limit for
-    `resource`.
-    """
+    """Return the error for a request that exceeds the node's limit for `resource`."""
     message = f"the node is overloaded with {resource}; try again shortly"
     return BadRequest(Status.RESOURCE_EXHAUSTED, message, "BUSY")
 
 
 def too_large() -> BadRequest:
-    """Return the error for a gRPC request message that exceeds the size limit
-    (``MESSAGE_BYTES_MAX``).
-    """
+    """Return the error for a message that exceeds MESSAGE_BYTES_MAX."""
     message = f"the request message is larger than {MESSAGE_BYTES_MAX} bytes; send less data"
     return BadRequest(Status.RESOURCE_EXHAUSTED, message, "LIMIT_EXCEEDED")
 
@@ -76,7 +65,8 @@ def parse_timeout(value: bytes) -> float:
     >>> parse_timeout(b"250m"), parse_timeout(b"2M")
     (0.25, 120.0)
     """
-    digits, unit = value[:-1], UNIT_SECONDS.get(value[-1:])
+    digits = value[:-1]
+    unit = UNIT_SECONDS.get(value[-1:])
     if unit is None or not digits.isdigit() or len(digits) > TIMEOUT_DIGITS_MAX:
         message = f"grpc-timeout is {value[:40]!r}; it must be an integer and a unit, such as 500m"
         raise BadRequest(Status.INTERNAL, message)
@@ -109,7 +99,8 @@ def decompress(data: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
         )
         error.metadata = [*error.metadata, ("grpc-accept-encoding", "identity,deflate,gzip")]
         raise error
-    inflater, message = Inflater(encoding), bytearray()
+    inflater = Inflater(encoding)
+    message = bytearray()
     try:
         # In steps, because zlib copies the remaining input at the end of each member.
         for start in range(0, len(data), INFLATE_STEP_BYTES):

@@ -25,9 +25,7 @@ connection makes progress if the server sends at least this many reply bytes in 
 
 
 class Outbox:
-    """Tracks how many bytes an HTTP/2 connection has not sent yet, and which of its streams are
-    waiting until they may send more.
-    """
+    """The unsent bytes of one connection, and the streams that wait to send more."""
 
     def __init__(self, engine: Engine, budget: ReplyBudget, wake: Callable[[], None]) -> None:
         self._engine = engine
@@ -36,23 +34,18 @@ class Outbox:
         self.is_flush_due = False
         self.unsent_bytes = 0
         self.is_penalized = False
-        """Whether the server recently reset a call on this connection because the client stopped
-        reading. Such a connection gets a stricter memory limit for large replies.
+        """Whether a call was recently reset because the client stopped reading. The connection then
+        has a stricter limit for large replies.
         """
         self._is_backlogged = False
         self._waiting: dict[int, int] = {}
-        """The streams that are waiting for send capacity, in the order in which they will be
-        resumed. Maps each stream id to the size in bytes of the stream's next message.
-        """
+        """The size of the next message of each stream that waits for capacity, in waiting order."""
         self._blocked: dict[int, int] = {}
-        """The streams that cannot send until the client enlarges their flow control window. Maps
-        each stream id to the size in bytes of the stream's next message.
-        """
+        """Likewise, for the streams that wait for a larger flow control window."""
         self._unread_checks: dict[int, int] = {}
-        """Maps a stream id to the number of consecutive periodic checks in which flow control was
-        blocking that stream's data.
-        """
+        """For each stream, the number of consecutive checks that found it blocked."""
         self._stalled: dict[int, int] = {}
+        """The unsent bytes of each stream that two consecutive checks found blocked."""
         self._stalled_bytes = 0
 
     def detach(self) -> None:
@@ -60,9 +53,7 @@ class Outbox:
         self._wake = _no_transport
 
     def added(self, size: int) -> None:
-        """Record that `size` bytes were queued for sending on this connection, and
-        request a flush.
-        """
+        """Count `size` more unsent bytes, and request a flush."""
         self.unsent_bytes += size
         self._budget.unsent_bytes += size
         if not self.is_flush_due:
@@ -70,9 +61,7 @@ class Outbox:
             self._wake()
 
     def flushed(self, unsent_bytes: int) -> None:
-        """Record that the connection still has `unsent_bytes` bytes to send after a
-        socket write.
-        """
+        """Record that `unsent_bytes` remain after a socket write."""
         self._budget.unsent_bytes += unsent_bytes - self.unsent_bytes
         self.unsent_bytes = unsent_bytes
         if self._is_backlogged != (unsent_bytes > 0):
@@ -80,45 +69,38 @@ class Outbox:
             self._budget.backlogged_connections += 1 if self._is_backlogged else -1
 
     def admits(self, size: int) -> bool:
-        """Return whether the memory limits for unsent replies allow this connection to queue a
-        message of `size` bytes.
-        """
+        """Return whether the connection's and the node's limits allow a message of `size` bytes."""
         return self._budget.is_within_share(self.unsent_bytes - self._stalled_bytes) and (
             size <= SMALL_REPLY_BYTES
             or self._budget.admits_large_reply(self.unsent_bytes, self.is_penalized)
         )
 
     def has_headroom(self) -> bool:
-        """Return whether the memory limits allow this connection to queue another small response.
+        """Return whether the limits allow another small response.
 
-        For a small response, the connection's limit on total unsent bytes is doubled. Streaming
-        calls that fill the normal limit therefore do not block small responses.
+        The connection's share is doubled for it, so that streaming calls that fill the normal share
+        do not block small responses.
         """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
 
     def has_capacity(self, stream_id: int, size: int) -> bool:
-        """Return whether the HTTP/2 stream `stream_id` may queue a message of `size` bytes. The
-        node, the connection and the stream must each be within their limit on unsent data.
-        """
+        """Like :meth:`admits`, but also check the limit of the stream `stream_id`."""
         return self.admits(size) and self._engine.queued_body_size(stream_id) <= STREAM_BYTES_MAX
 
     def wait(self, stream_id: int, size: int) -> None:
-        """Record that the HTTP/2 stream `stream_id` is waiting to send `size` bytes. Once the
-        connection has capacity for these bytes, :meth:`take_writable` returns the stream's id.
-        """
+        """Make :meth:`take_writable` return `stream_id` once it may send `size` bytes."""
         self._waiting[stream_id] = size
         self.added(0)
 
     def take_writable(self) -> list[int]:
-        """Return the ids of the streams that were waiting for send capacity and now have it, and
-        remove them from the waiting list.
-        """
+        """Remove and return the waiting streams that now have capacity."""
         if not self._waiting:
             return []
         writable: list[int] = []
         blocked: list[int] = []
-        budget, planned = self._budget, self.unsent_bytes
+        budget = self._budget
+        planned = self.unsent_bytes
         for stream_id, size in self._waiting.items():
             if not budget.is_within_share(planned - self._stalled_bytes):
                 break
@@ -135,9 +117,7 @@ class Outbox:
         return writable
 
     def window_opened(self, stream_id: int, increment: int) -> None:
-        """Record that the client has enlarged the HTTP/2 flow control window of stream `stream_id`
-        by `increment` bytes.
-        """
+        """Record that the client has enlarged the window of `stream_id` by `increment` bytes."""
         if stream_id in self._blocked:
             self._waiting[stream_id] = self._blocked.pop(stream_id)
         if increment >= PROGRESS_BYTES_MIN:
@@ -150,25 +130,21 @@ class Outbox:
             self._stalled_bytes -= released
 
     def windows_changed(self) -> None:
-        """Let the streams that flow control has blocked try to send again. Call this after an
-        HTTP/2 SETTINGS frame, which may have enlarged their flow control windows.
-        """
+        """Retry the blocked streams after a SETTINGS frame, which may have enlarged windows."""
         self._waiting.update(self._blocked)
         self._blocked.clear()
 
     def forget(self, stream_id: int) -> None:
-        """Stop tracking the closed HTTP/2 stream `stream_id`, which may have been
-        waiting to send.
-        """
+        """Stop tracking the closed stream `stream_id`."""
         if self._waiting or self._blocked or self._unread_checks:
             self.window_opened(stream_id, PROGRESS_BYTES_MIN)
             self._waiting.pop(stream_id, None)
 
     def find_stalled(self, stream_ids: Iterable[int], checks: int) -> list[int]:
-        """Return the streams in `stream_ids` whose client has stopped reading. A stream counts if
-        flow control has blocked its data in more than `checks` consecutive runs of this method.
-        """
-        before, self._unread_checks, self._stalled = self._unread_checks, {}, {}
+        """Run one check, and return the streams found blocked more than `checks` times in a row."""
+        before = self._unread_checks
+        self._unread_checks = {}
+        self._stalled = {}
         if self._engine.queued_body_size():
             for stream_id in stream_ids:
                 size = self._engine.queued_body_size(stream_id)

@@ -19,15 +19,12 @@ HOP_BY_HOP_HEADERS = frozenset({b"connection", b"keep-alive", b"transfer-encodin
 TRANSPORT_INFO = frozenset({"peername", "sockname", "sslcontext", "cipher", "peercert"})
 
 RUNNING_MAX = 128
-"""The maximum number of non-gRPC HTTP/2 requests that the node passes to its HTTP/1.1 server
-concurrently.
-
-Each request occupies one of that server's connections, and some connections must stay free for
-health checks.
+"""The most concurrent requests in the HTTP/1.1 server. Each occupies one of that server's
+connections, and some must stay free for health checks.
 """
 SMALL_REQUEST_BYTES = 64 << 10
-"""The size, in bytes, up to which a long-running HTTP request, such as a watch, is exempt from the
-node's memory limit for requests. A larger request counts against that limit until it ends.
+"""A long-running request of up to this size, such as a watch, is exempt from the node's memory
+limit for requests.
 """
 
 
@@ -63,9 +60,7 @@ def response_headers(head: bytes) -> Headers:
 
 
 class PlainQueue:
-    """Passes non-gRPC HTTP/2 requests to the HTTP/1.1 server. At most ``RUNNING_MAX`` requests run
-    concurrently, and the others wait in a queue.
-    """
+    """Passes requests to the HTTP/1.1 server, at most ``RUNNING_MAX`` at a time."""
 
     def __init__(self, http: Callable[[], asyncio.Protocol]) -> None:
         self._http = http
@@ -73,16 +68,12 @@ class PlainQueue:
         self._waiting: dict[PlainCall, bytes] = {}
 
     def add(self, call: "PlainCall", request: bytes) -> None:
-        """Pass the fully received `request` to the HTTP/1.1 server. If too many requests are
-        already running, queue it.
-        """
+        """Start or queue the fully received `request`."""
         self._waiting[call] = request
         self._start_next()
 
     def remove(self, call: "PlainCall") -> None:
-        """Remove the ended HTTP request `call` from the queue. If it was running, start the next
-        queued request.
-        """
+        """Forget `call`. If it was running, start the next request."""
         self._waiting.pop(call, None)
         if call in self._running:
             self._running.remove(call)
@@ -122,32 +113,25 @@ class PlainCall(asyncio.Transport):
         self._queue = queue
         self._protocol: asyncio.Protocol | None = None
         self._response_head: bytes | None = b""
-        """A buffer that collects the response's status line and headers until they are complete.
-        None after they have been sent.
-        """
+        """The incomplete status line and headers, or None after they have been sent."""
         self._is_closing = False
-        # PlainQueue runs only a limited number of requests at a time. If their responses could be
-        # paused, clients that do not read would block all other requests. Flow control therefore
-        # starts only in leave_queue(). A response written before that is already in memory.
+        # Flow control starts only in leave_queue(). If the few running requests could be paused,
+        # clients that do not read would block all other requests.
         self._has_flow_control = False
         self._is_paused = False
 
     def start(self, protocol: asyncio.Protocol, request: bytes) -> None:
-        """Pass the encoded HTTP `request` to `protocol`, an asyncio protocol of the HTTP/1.1
-        server. This object acts as the protocol's transport.
-        """
+        """Pass `request` to the HTTP/1.1 server's `protocol`, with this object as its transport."""
         self._protocol = protocol
         protocol.connection_made(self)
         if not self._is_closing:
             protocol.data_received(request)
 
     def leave_queue(self) -> None:
-        """Stop counting this request against the limit on concurrent non-gRPC HTTP/2 requests, so
-        that a queued request can start. Call this for a request that may run for a long time, such
-        as a watch. The caller must enforce its own limit on the number of such requests.
+        """Let a queued request start, because this one, such as a watch, may run for a long time.
+
+        The caller must enforce its own limit on the number of such requests.
         """
-        # From now on, pause the response if the client reads slowly. This is safe now, because a
-        # paused request no longer keeps queued requests from starting.
         self._has_flow_control = True
         self._queue.remove(self)
         # Otherwise a long watch would be the first to be evicted, as the oldest request.
@@ -157,37 +141,28 @@ class PlainCall(asyncio.Transport):
     # --- CallHandler ---
 
     def received(self, message: bytes) -> None:
-        """Handle `message`, the complete body of this HTTP/2 request. Convert the request to HTTP/1
-        format and queue it for the node's HTTP/1.1 server, which serves the non-gRPC requests.
-        """
+        """Queue the request, whose body is `message`, in HTTP/1 format."""
         length = b"\r\ncontent-length: %d" % len(message)
         self._queue.add(self, self._request_head + length + END_OF_HEAD + message)
         self._call.pin(len(message))
 
     def half_closed(self) -> None:
-        """Do nothing. This callback is only invoked for streaming requests, and this class receives
-        its request as a single message.
-        """
+        """Not called for a request that is delivered as one message."""
 
     def writable(self) -> None:
-        """Let the HTTP/1.1 server resume writing its response, because the HTTP/2 stream can accept
-        more data again.
-        """
+        """Let the HTTP/1.1 server resume writing its response."""
         if self._is_paused and self._protocol is not None:
             self._is_paused = False
             self._protocol.resume_writing()
 
     def cancelled(self) -> None:
-        """Stop processing the request, because its HTTP/2 stream was cancelled."""
-        # To the HTTP/1.1 server that handles the request, this looks like a client disconnecting.
+        """Report a disconnect to the HTTP/1.1 server."""
         self._disconnect()
 
     # --- asyncio.Transport ---
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Forward `data`, a part of the HTTP/1.1 server's response, to the client as HTTP/2 headers
-        or body data.
-        """
+        """Forward a part of the HTTP/1.1 server's response as HTTP/2 headers or body data."""
         body = bytes(data)
         if self._response_head is not None:
             head, is_complete, body = (self._response_head + body).partition(END_OF_HEAD)
@@ -206,10 +181,7 @@ class PlainCall(asyncio.Transport):
             self._call.wait_for_capacity(0)
 
     def close(self) -> None:
-        """End the HTTP/2 response. If the response headers have not been sent yet, reset the stream
-        instead.
-        """
-        # The HTTP/1.1 server marks the end of its response by closing its transport, this object.
+        """End the response, or reset the stream if the headers have not been sent."""
         if self._response_head is None:
             self._call.finish_with([])
             self._disconnect()
@@ -217,9 +189,7 @@ class PlainCall(asyncio.Transport):
             self.abort()
 
     def abort(self) -> None:
-        """Abort the request by resetting its HTTP/2 stream. The code that handles the request sees
-        this as a lost connection.
-        """
+        """Reset the stream. The request's handler sees a lost connection."""
         if not self._call.is_over:
             self._call.reset(INTERNAL_ERROR)
         self._disconnect()
@@ -240,9 +210,7 @@ class PlainCall(asyncio.Transport):
         return self._is_closing
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return the asyncio transport property `name` of the underlying HTTP/2 connection. Return
-        `default` for properties that are not exposed, such as the socket.
-        """
+        """Return a property of the HTTP/2 transport. Some, such as the socket, are hidden."""
         if name == CONNECTION_INFO:
             return self._connection
         return self._transport.get_extra_info(name, default) if name in TRANSPORT_INFO else default

@@ -21,9 +21,7 @@ CallKey: TypeAlias = tuple[bytes, bytes, bool]
 """A call's path and credentials, and whether it requires a leader."""
 
 PACKAGE: Final = "kvorum.v1."
-"""The protobuf package prefix of kvorum's gRPC methods. It is removed from a method's name before
-authorization, because the permission table in ``call_guard`` lists the names without it.
-"""
+"""The prefix of kvorum's gRPC methods, which the names in ``call_guard`` omit."""
 CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
@@ -52,11 +50,7 @@ class Method:
 
 @dataclass(frozen=True, slots=True)
 class Authorization:
-    """A cached decision that a client may call a gRPC method. The client's later calls of that
-    method skip the authorization check.
-
-    ``open_call`` creates the handler for each of those calls.
-    """
+    """A cached decision that a client may call a method. ``open_call`` creates each handler."""
 
     open_call: OpenCall
     kind: int
@@ -78,15 +72,11 @@ class Rejection:
         self._ending = (status_of(error), error.message) if ending is None else ending
 
     def received(self, message: bytes) -> None:
-        """Discard the request `message`, because this call was rejected. End the call with the
-        error that explains the rejection.
-        """
+        """Discard `message`, and send the error."""
         self.half_closed()
 
     def half_closed(self) -> None:
-        """Send the error with which this call was rejected earlier, and end the call. This method
-        is called when the client has finished sending.
-        """
+        """End the call with the error."""
         self._call.finish(self._ending[0], self._ending[1], [(ERROR_KEY, self._code)])
 
     def writable(self) -> None:
@@ -130,7 +120,8 @@ class Router:
     def route(self, call: Call, fields: HeaderFields) -> None:
         """Authorize a new call and attach the handler for its path, or reject the call."""
         headers = dict(fields)
-        path, content_type = headers.get(b":path", b""), headers.get(b"content-type", b"")
+        path = headers.get(b":path", b"")
+        content_type = headers.get(b"content-type", b"")
         size = 0
         for name, value in fields:
             size += len(name) + len(value)
@@ -146,7 +137,9 @@ class Router:
         # etcd's clients send their token without a scheme, under either name.
         credentials = headers.get(b"authorization") or headers.get(b"token", b"")
         key = (path, credentials[:CREDENTIALS_BYTES_MAX], headers.get(b"hasleader") == b"true")
-        authorization = self._authorizations.get(key) or self._admit(call, key)
+        authorization = self._authorizations.get(key)
+        if authorization is None:
+            authorization = self._admit(call, key)
         if authorization is None:
             return
         call.start_counting(authorization.counts)
@@ -154,8 +147,10 @@ class Router:
         if timeout is not None:
             call.deadline = call.received_at + parse_timeout(timeout)
         call.encoding = headers.get(b"grpc-encoding", b"")
-        call.kind, call.pinned_bytes = authorization.kind, authorization.pinned_bytes
-        call.handler, call.recheck = authorization.open_call(call), authorization.recheck
+        call.kind = authorization.kind
+        call.pinned_bytes = authorization.pinned_bytes
+        call.handler = authorization.open_call(call)
+        call.recheck = authorization.recheck
         if call.pinned_bytes:
             call.account()
 
@@ -169,24 +164,29 @@ class Router:
         call.account()
 
     def _admit(self, call: Call, key: CallKey) -> Authorization | None:
-        """Return an ``Authorization`` if the client is allowed to make `call`. Otherwise reject the
-        call and return None.
-        """
-        path, credentials = key[0].decode("latin-1"), key[1].decode("latin-1")
-        method = self._methods.get(key[0])
+        """Return the authorization of `call`, or reject the call and return None."""
+        raw_path, credentials, requires_leader = key
+        path = raw_path.decode("latin-1")
+        method = self._methods.get(raw_path)
         if method is None:
             call.finish(Status.UNIMPLEMENTED, f"this node has no method {shorten(path)!r}")
             return None
-        name, connection = path[1:].removeprefix(PACKAGE), self._connection
-        caller = connection.calls(token_in(credentials))
-        if key[2]:
+        name = path[1:].removeprefix(PACKAGE)
+        connection = self._connection
+        caller = connection.calls(token_in(credentials.decode("latin-1")))
+        if requires_leader:
             caller = replace(caller, requires_leader=True)
         reason = connection.check_tls(name)
-        error = Error(code=UNAUTHENTICATED, message=reason) if reason else None
-        if error := error or self._authorize(name, caller):
-            explain = None if reason else method.explain
-            ending = None if explain is None else explain(error, caller)
-            call.kind, call.handler = method.kind, Rejection(call, error, ending)
+        if reason:
+            error: Error | None = Error(code=UNAUTHENTICATED, message=reason)
+        else:
+            error = self._authorize(name, caller)
+        if error is not None:
+            ending = None
+            if not reason and method.explain is not None:
+                ending = method.explain(error, caller)
+            call.kind = method.kind
+            call.handler = Rejection(call, error, ending)
             call.is_rejected = True
             call.start_counting(method.counts)
             is_invalid_token = error.code == UNAUTHENTICATED and bool(caller.token) and not reason

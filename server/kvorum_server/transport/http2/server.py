@@ -17,9 +17,8 @@ from kvorum_server.transport.http2.plain_call import PlainCall, PlainQueue, requ
 from kvorum_server.transport.http2.router import HeaderFields, Method, Router
 
 CALLS_PER_ITERATION = 1024
-"""The number of new calls that one socket read may contain before the connection is throttled.
-Above this number, the node stops reading from the connection for one event loop iteration, so that
-other work can run.
+"""After a read with more new calls than this, the connection is not read for one event loop
+iteration, so that other work can run.
 """
 LINGER_SECONDS = 1.0
 """How long to wait for the client to close. Closing first could discard the last responses."""
@@ -61,9 +60,7 @@ class Http2Server:
     def serve(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> "Http2Protocol":
-        """Start serving HTTP/2 on `transport`, and return the new asyncio protocol. `first` holds
-        the bytes that were already received.
-        """
+        """Start serving `transport`. `first` holds the bytes that were already received."""
         # gRPC clients keep unused connections, and reopen closed ones. Pings detect dead clients.
         connection.cancel_timeout()
         protocol = Http2Protocol(self, connection, transport)
@@ -95,11 +92,9 @@ class Http2Server:
             protocol.flush()
 
     def enforce_reply_budget(self) -> None:
-        """Abort connections while the node's unsent replies are far above their memory limit. The
-        connection with the most unsent bytes is aborted first.
-        """
+        """Abort the connections with the most unsent bytes while the budget is exceeded."""
         while self.replies.is_exceeded:
-            max(self._protocols, key=lambda one: one.http2.outbox.unsent_bytes).abort()
+            max(self._protocols, key=lambda protocol: protocol.http2.outbox.unsent_bytes).abort()
 
     def begin_shutdown(self) -> None:
         """Send GOAWAY on every connection and reject new ones. Running calls continue."""
@@ -116,18 +111,11 @@ class Http2Server:
 
     @property
     def is_drained(self) -> bool:
-        """Whether a graceful shutdown can stop waiting for HTTP/2 calls.
-
-        This is true once every open connection has sent GOAWAY and finished all calls with a single
-        request message. Bidirectional streams are not waited for, because they may stay open
-        indefinitely.
-        """
+        """Whether a graceful shutdown can stop waiting. See ``Http2Connection.is_drained``."""
         return all(protocol.http2.is_drained for protocol in self._protocols)
 
     async def wait_closed(self, seconds: float) -> None:
-        """Wait until all HTTP/2 connections are closed, but at most `seconds`. This gives clients
-        time to receive their last responses.
-        """
+        """Wait at most `seconds` for clients to receive their last responses and disconnect."""
         if self._protocols:
             await asyncio.wait([protocol.lost for protocol in self._protocols], timeout=seconds)
 
@@ -141,7 +129,8 @@ class Http2Protocol(asyncio.Protocol):
         self, server: Http2Server, connection: Connection, transport: asyncio.Transport
     ) -> None:
         def open_plain(call: Call, fields: HeaderFields) -> PlainCall:
-            head, queue = request_head(fields), server.plain_queue
+            head = request_head(fields)
+            queue = server.plain_queue
             return PlainCall(call, head, connection=connection, transport=transport, queue=queue)
 
         self._loop = asyncio.get_running_loop()
@@ -160,9 +149,7 @@ class Http2Protocol(asyncio.Protocol):
         self.lost: asyncio.Future[None] = self._loop.create_future()
 
     def data_received(self, data: bytes) -> None:
-        """Process `data`, the HTTP/2 bytes received from the client. Start any new calls, and send
-        the responses that are already available.
-        """
+        """Start any new calls, and send the responses that are already available."""
         self.http2.outbox.is_flush_due = True  # the flush below makes a scheduled one unnecessary
         was_full = self._is_full
         self._router.set_accounts_version(self._server.accounts_version())
@@ -183,10 +170,9 @@ class Http2Protocol(asyncio.Protocol):
         self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
-        """Write pending HTTP/2 output until none is left or the transport's write buffer
-        is full.
-        """
-        http2, transport = self.http2, self._transport
+        """Write pending output until none is left or the write buffer is full."""
+        http2 = self.http2
+        transport = self._transport
         http2.outbox.is_flush_due = False
         if self._linger is not None or transport.is_closing():
             return
@@ -239,8 +225,6 @@ class Http2Protocol(asyncio.Protocol):
             self.lost.set_result(None)
 
     async def close(self) -> None:
-        """Close this HTTP/2 connection without sending buffered data, and wait until it is
-        closed.
-        """
+        """Abort the connection, and wait until it is closed."""
         self.abort()
         await asyncio.shield(self.lost)

@@ -87,9 +87,10 @@ class Stepper:
         self._awaited = awaited
         if isinstance(awaited, Pending):
             awaited.stepper = self
-        elif awaited is None:
+        elif awaited is None:  # a bare yield, as in asyncio.sleep(0)
             asyncio.get_running_loop().call_soon(self.step)
         else:
+            # A future sets this flag when it is awaited, and expects its task to clear it.
             awaited._asyncio_future_blocking = False
             awaited.add_done_callback(self.step)
         if self._must_cancel:

@@ -13,9 +13,7 @@ from kvorum_server.transport.status import Aborted, Metadata, Status
 Serve: TypeAlias = Callable[["TaskCall"], Awaitable[None]]
 
 UNCOUNTED_MESSAGE_BYTES = 16 << 10
-"""The size, in bytes, up to which a request message that a call holds is not counted against the
-node's memory limit for requests.
-"""
+"""A request message of up to this size does not count against the memory limit for requests."""
 
 
 class Tasks:
@@ -34,9 +32,7 @@ class Tasks:
         return self._loop
 
     def start(self, call: Call, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
-        """Run the coroutine `work`, which serves `call`, in a new task, and return the task. If the
-        coroutine raises an exception, log it and end the call with the gRPC status UNKNOWN.
-        """
+        """Serve `call` with `work` in a new task. An exception is passed to :meth:`failed`."""
         task = self.loop.create_task(work)
         self._running.add(task)
 
@@ -86,18 +82,14 @@ class TaskCall:
         """Whether the request has no further messages."""
         self._consumer: Callable[[bytes], None] | None = None
         self._failure: BaseException | None = None
-        """The exception raised by the message callback that was set with :meth:`deliver_to`, or
-        None. :meth:`read` raises it again.
-        """
+        """An exception from the consumer (see :meth:`deliver_to`), which :meth:`read` raises."""
         self._reader: asyncio.Future[None] | None = None
         self._writer: asyncio.Future[None] | None = None
 
     # --- For the handler ---
 
     async def read(self) -> bytes | None:
-        """Wait for the client's next request message and return it. Return None once the client has
-        finished sending.
-        """
+        """Return the next request message, or None once the client has finished sending."""
         while self._message is None:
             if self._failure is not None:
                 raise self._failure
@@ -123,25 +115,19 @@ class TaskCall:
         return message
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
-        """Pass each request message to the callback `consumer` as it arrives. If `consumer` is
-        None, keep messages for :meth:`read` instead.
-        """
+        """Pass each request message to `consumer`. With None, keep them for :meth:`read`."""
         self._consumer = consumer
         if consumer is not None and self._message is not None:
             self.received(self._take(self._message))
             self.call.resume_reading()
 
     async def write(self, message: bytes, /) -> None:
-        """Send the response `message`. Then wait until the limits on unsent data allow another
-        message.
-        """
+        """Send `message`, and wait until the limits on unsent data allow another."""
         self.post(message)
         await self.wait_for_capacity(0)
 
     def post(self, message: bytes, /) -> None:
-        """Queue the response `message` immediately, even if the limits on unsent data are exceeded.
-        Raise StreamBroken if the call has ended.
-        """
+        """Queue `message` regardless of limits. Raise StreamBroken if the call has ended."""
         if self.call.is_over:
             raise StreamBroken("cannot send the response: the stream is closed")
         self.call.send(message)
@@ -156,17 +142,13 @@ class TaskCall:
         return not self.call.can_send(0)
 
     def can_send(self, size: int) -> bool:
-        """Return whether a response message of `size` bytes can be queued now without exceeding the
-        limits on unsent data.
-        """
-        return (self._is_stepped and self.call.kind == UNARY and self.call.can_respond(size)) or (
-            self.call.can_send(size)
-        )
+        """Return whether the limits on unsent data allow a message of `size` bytes."""
+        if self._is_stepped and self.call.kind == UNARY and self.call.can_respond(size):
+            return True
+        return self.call.can_send(size)
 
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until the limits on unsent data allow this call to queue a response message of
-        `size` bytes.
-        """
+        """Wait until the limits on unsent data allow a message of `size` bytes."""
         while not self.call.can_send(size):
             self._writer = self._tasks.loop.create_future()
             self.call.wait_for_capacity(size)
@@ -183,18 +165,14 @@ class TaskCall:
         raise Aborted(message)
 
     def interrupt(self, status: Status, message: str, metadata: Metadata) -> None:
-        """End the call with `status`, `message` and `metadata`, and cancel the task that serves the
-        call.
-        """
+        """End the call with `status`, and cancel its coroutine."""
         self.call.finish(status, message, metadata)
         self.cancelled()
 
     # --- CallHandler ---
 
     def received(self, message: bytes) -> None:
-        """Pass the request `message` to the callback set by :meth:`deliver_to`. If there is no
-        callback, keep the message for :meth:`read`.
-        """
+        """Pass `message` to the consumer, or keep it for :meth:`read`."""
         if self._failure is not None:
             return
         if self._consumer is not None:
@@ -217,9 +195,7 @@ class TaskCall:
             self._continue_reading()
 
     def half_closed(self) -> None:
-        """Record that the client will send no more messages, so that :meth:`read` reports the end
-        of the request.
-        """
+        """Let :meth:`read` report the end of the request."""
         self._has_ended = True
         self._continue_reading()
 
