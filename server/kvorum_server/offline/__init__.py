@@ -28,15 +28,11 @@ TOOLS = {
     "restore": "kvorum_server.offline.restore",
     "token": "kvorum_server.offline.token",
 }
-"""Maps each offline subcommand of ``kvorum-server`` to the name of its module. A module is imported
-only when its subcommand runs, so that starting a server does not load these tools.
-"""
+"""The module of each subcommand. It is imported on use, so that a node does not load it."""
 
 
 class ToolError(Exception):
-    """An offline subcommand cannot run on this data directory. The message gives the reason and the
-    remedy.
-    """
+    """A tool cannot run on this data directory. The message gives the reason and the remedy."""
 
 
 class ToolOptions(argparse.ArgumentParser):
@@ -46,9 +42,7 @@ class ToolOptions(argparse.ArgumentParser):
         super().__init__(prog=f"kvorum-server {tool}", description=description, allow_abbrev=False)
 
     def error(self, message: str) -> NoReturn:
-        """Raise ConfigError with `message` when the command line is invalid. This overrides
-        argparse, which would exit the process.
-        """
+        """Raise ConfigError instead of exiting the process."""
         raise ConfigError(f"{message}; see '{self.prog} --help'")
 
 
@@ -64,9 +58,7 @@ def report_error(line: str, code: int) -> int:
 
 
 def run(tool: str, arguments: Sequence[str]) -> int:
-    """Run the offline ``kvorum-server`` subcommand `tool`, such as ``verify``, and return its exit
-    code. ``TOOLS`` lists the subcommands.
-    """
+    """Run the subcommand `tool`, and return its exit code."""
     failure_code = 2 if tool == "verify" else 1
     try:
         code = importlib.import_module(TOOLS[tool]).main(arguments)

@@ -11,11 +11,13 @@ from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.errors import EngineDamage
 
 SEARCH_BYTES_MAX = 256
-"""By how much the end of a hole may be longer than its start. A longer end is rounded up."""
+"""The number of bytes by which the end key of a hole may be longer than its start key. A longer end
+key is rounded up.
+"""
 
 
 class Hole(NamedTuple):
-    """The row keys from ``start`` up to, but without, ``end``."""
+    """The row keys in [start, end)."""
 
     start: bytes
     end: bytes
@@ -53,6 +55,8 @@ def _end_of_hole(rows: RowSource, start: bytes, end: bytes) -> bytes:
     def is_before_end(key: bytes) -> bool:
         return key <= start or (key < end and _error_at(rows, key, end) == error)
 
+    # Build the highest key that is still in the hole, one byte at a time. Its successor, which is
+    # that key with a zero byte appended, ends the hole.
     prefix = b""
     while is_before_end(prefix + b"\x00"):
         if len(prefix) > len(start) + SEARCH_BYTES_MAX:
@@ -63,7 +67,7 @@ def _end_of_hole(rows: RowSource, start: bytes, end: bytes) -> bytes:
 
 
 def _longest_step(prefix: bytes, holds: Callable[[bytes], bool]) -> bytes:
-    """Return `prefix` with the highest byte appended for which `holds` is true, as it is for 0."""
+    """Return `prefix` plus the highest byte for which `holds` is true. It must hold for 0."""
     low, high = 0, 256
     while high - low > 1:
         middle = (low + high) // 2

@@ -2,7 +2,7 @@
 
 Each key goes to the partition that its hash selects. If the number of partitions is unchanged,
 every key stays in its original partition. Each partition then continues with the leases, the
-revision and the clock (the timestamp of its log entries) that the backup recorded for it.
+revision and the log time that the backup recorded for it.
 """
 
 import contextlib
@@ -40,9 +40,7 @@ from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, ReplicaId
 FLUSH_BYTES = 64 * MIB
 """The amount of row data to buffer in memory between flushes."""
 BUFFERED_ROWS_MAX = 200_000
-"""The maximum number of rows to buffer in memory during a restore. When the buffer reaches this
-size, the rows are written to disk.
-"""
+"""The number of buffered rows that also causes a flush."""
 PROGRESS_BYTES = 4 * MIB
 
 Report = Callable[[int, int], None]
@@ -66,9 +64,7 @@ class RestoredGroup:
 
 
 class BackupLoader:
-    """Loads a backup into a new storage engine, and sets each group's initial log index and
-    revision.
-    """
+    """Loads a backup into a new engine, and sets each group's initial log index and revision."""
 
     def __init__(
         self,
@@ -82,8 +78,7 @@ class BackupLoader:
     ) -> None:
         self.groups = dict(groups)
         self._last_user = last_user
-        """The highest numeric user id that has been assigned in the restored cluster, or 0 if none.
-        """
+        """The highest user number that the restored cluster has assigned, or 0."""
         self._path = path
         self._reader = reader
         self._bump = revision_bump
@@ -91,34 +86,21 @@ class BackupLoader:
         self._report = report
         self._partitions = len(groups) - 1
         self._has_same_partitions = self._partitions == reader.header.partitions
-        """Whether the restored cluster has as many partitions as the backup. If so, every key stays
-        in the same Raft group.
-        """
         self._unflushed_bytes = 0
         self._small_rows: dict[bytes, bytes | None] = {}
-        """Restored rows, other than large values, that are not yet written to RocksDB. They are
-        buffered so that RocksDB does not store them in the same SST files as the large values.
-        """
+        """The unwritten rows other than large values (see :meth:`_write`)."""
         self._reported_bytes = 0
         self._items = 0
         self._last_key = b""
         self._saved: dict[GroupId, BackupGroup] = {}
-        """The metadata of each Raft group that has been read from the backup so far, by group
-        id.
-        """
+        """The metadata of the groups that have been read so far."""
         self._old_leases: dict[int, BackupLease] = {}
-        """The leases of the partition that is being read from the backup file, by their id in the
-        backup.
-        """
+        """The leases of the partition that is being read, by their id in the backup."""
         self._leases: dict[GroupId, dict[int, BackupLease]] = {group: {} for group in groups}
-        """The leases to write to each partition of the restored cluster, by group id and then lease
-        id.
-        """
+        """The leases of each restored partition, by id."""
 
     def run(self) -> int:
-        """Load the whole backup into the storage engine and flush it. Return the number of
-        key-value items.
-        """
+        """Load and flush the whole backup. Return the number of items that this node stores."""
         try:
             with contextlib.closing(RocksEngine(self._path, Config())) as engine:
                 self._load(engine)
@@ -232,9 +214,7 @@ class BackupLoader:
         return spread
 
     def _finish_groups(self, engine: RocksEngine) -> None:
-        """Write each restored partition's starting log index, revision and leases to `engine`. Call
-        this after all key-value items of the backup have been loaded.
-        """
+        """Write each partition's meta row and leases, after all items have been loaded."""
         # If the number of partitions changes, a new partition gets items from several old ones. Its
         # revision, log index, term and timestamp must not go backwards, so they are based on the
         # highest values of all old partitions.
@@ -263,10 +243,7 @@ class BackupLoader:
 
 
 def _new_lease(old_group: GroupId, lease: int) -> int:
-    """Return the new id, in the restored cluster, of the lease that had the id `lease` in partition
-    `old_group`.
-
-    The id is unique across partitions, and every node computes the same one.
-    """
+    """Return a new id for `lease`, which is unique across partitions and equal on every node."""
     digest = blake2b(b"%d %d" % (old_group, lease), digest_size=8).digest()
-    return int.from_bytes(digest, "big") >> 1 or 1
+    positive = int.from_bytes(digest, "big") >> 1
+    return max(1, positive)  # 0 means no lease

@@ -5,7 +5,7 @@ therefore reports all corruption that would prevent a start:
 
 - bad checksums, or wrong metadata at the start of a log file;
 - gaps between writes, or the loss of data that had been synced;
-- contradictory records, or missing Raft entries.
+- contradictory records, or missing entries.
 
 It also makes two checks that a node makes only when it applies an entry. Each entry must parse
 according to its kind, and the terms and timestamps of a group's entries must never decrease.
@@ -34,8 +34,7 @@ from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 
 @dataclass(slots=True)
 class LogCheck:
-    """Reads and verifies a stopped node's write-ahead log, and holds its contents and the problems
-    found.
+    """Reads and verifies a stopped node's write-ahead log, and holds the results.
 
     ``replicas`` is empty if the log is corrupt, because the replica states are then unknown.
     ``locations`` maps each entry to the file and offset of its record.
@@ -51,9 +50,7 @@ class LogCheck:
     entries: int = 0
 
     def run(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> None:
-        """Read the whole write-ahead log, and add any corruption to ``findings``. Raise NewerFormat
-        if a log file's format is too new for this release, or OSError if a file cannot be read.
-        """
+        """Read the log, and add corruption to ``findings``. Raise NewerFormat or OSError."""
         self.reading.on_record = self._check_record
         try:
             self.files = self.reading.read(disk, advanced)
@@ -68,7 +65,7 @@ class LogCheck:
 
     @property
     def used_segments(self) -> int:
-        """The number of write-ahead log files that contain data."""
+        """The number of segments that contain data."""
         return sum(1 for file in self.files if file.number <= self.reading.end.segment)
 
     def _recovered(self) -> dict[GroupId, RecoveredReplica]:
@@ -126,9 +123,7 @@ class LogCheck:
 
 
 def last_entry(replica: RecoveredReplica) -> Entry:
-    """Return the last log entry of `replica`. If compaction has left its log empty, return a no-op
-    entry with the index and term of the last compacted entry.
-    """
+    """Return the last entry of `replica`, or a no-op in the position of the last compacted one."""
     if replica.entries:
         return replica.entries[-1]
     index, term = replica.log_start
@@ -136,9 +131,7 @@ def last_entry(replica: RecoveredReplica) -> Entry:
 
 
 def newest_configuration(replica: RecoveredReplica) -> Configuration:
-    """Return the latest valid Raft membership configuration in the log of `replica`, even if it is
-    not committed.
-    """
+    """Return the latest valid configuration in the log of `replica`, even if uncommitted."""
     for entry in reversed(replica.entries):
         if entry.kind is EntryKind.CONFIGURATION and entry_error(entry) is None:
             return Configuration.decode(entry.payload)
@@ -146,8 +139,7 @@ def newest_configuration(replica: RecoveredReplica) -> Configuration:
 
 
 def entry_error(entry: Entry) -> str | None:
-    """Return an error message if the payload of `entry` does not match the entry's kind (commands,
-    configuration or no-op). Return None if the payload is valid.
+    """Return how the payload of `entry` contradicts its kind, or None if it is valid.
 
     >>> entry_error(Entry(1, 1, EntryKind.CONFIGURATION, 0, 1, b"\\xff"))
     'does not parse as a configuration'

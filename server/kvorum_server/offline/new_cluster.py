@@ -63,8 +63,7 @@ TRANSACTIONS_SHOWN_MAX = 20
 
 @dataclass(frozen=True, slots=True)
 class SurvivorState:
-    """The data found on a surviving node during disaster recovery, when that node is about to
-    become a new single-node cluster.
+    """The data on the node that is about to become a new cluster.
 
     ``held`` has the node's existing replicas. A partition without a replica on this node has lost
     its data; ``recreated`` has an empty replica for each such partition.
@@ -76,9 +75,7 @@ class SurvivorState:
     held: Mapping[GroupId, RecoveredReplica]
     recreated: Mapping[GroupId, RecoveredReplica]
     transactions: Sequence[str]
-    """Warnings for the operator: one line for each cross-partition transaction that may lose its
-    outcome or some of its writes in the recovery.
-    """
+    """One warning for each transaction that may lose its outcome or some of its writes."""
     revision: int
     """The highest revision among the partitions that this node has a replica of."""
     unreadable: Sequence[str]
@@ -159,14 +156,17 @@ def _inspect_survivor(
     engine: Engine, old: Bootstrap, check: LogCheck, unreadable: Sequence[str]
 ) -> SurvivorState:
     """Read the survivor's state and log. Raise ToolError if they cannot start a new cluster."""
-    held = {g: replica for g, replica in sorted(check.replicas.items()) if _has_joined(replica)}
+    held = {
+        group: replica for group, replica in sorted(check.replicas.items()) if _has_joined(replica)
+    }
     if CATALOG_GROUP not in held:
         raise ToolError(
             "this node has no copy of the cluster's membership data, so the cluster cannot be "
             "recovered from it; choose another surviving node"
         )
     machine = catalog_of(engine, old, held[CATALOG_GROUP])
-    members, level = machine.roster.members, machine.level
+    members = machine.roster.members
+    level = machine.level
     survivor = members.pop(check.reading.state.identity, None)
     if survivor is None:
         raise ToolError(
@@ -174,13 +174,15 @@ def _inspect_survivor(
             "cannot be recovered from it; choose another surviving node"
         )
     missing = [group for group in range(1, old.partitions + 1) if group not in held]
-    first_space = 1 + max([*engine.spaces(), *(one.space for one in check.replicas.values())])
+    first_space = 1 + max(
+        [*engine.spaces(), *(replica.space for replica in check.replicas.values())]
+    )
     partitions = {
         group: partition_of(engine, old, replica)
         for group, replica in held.items()
         if group != CATALOG_GROUP
     }
-    transactions = {group: _open_transactions(one) for group, one in partitions.items()}
+    transactions = {group: _open_transactions(partition) for group, partition in partitions.items()}
     recreated = {
         group: _empty_replica(
             group,
@@ -192,26 +194,23 @@ def _inspect_survivor(
         )
         for space, group in enumerate(missing, first_space)
     }
-    survivor.learner, survivor.leaving_since = False, 0
+    survivor.learner = False
+    survivor.leaving_since = 0
     survivor.supported_level = FEATURE_LEVEL
     others = [member.name for member in members.values()]
     torn = list(_torn_transactions(transactions, missing))
-    revision = max((one.status().revision for one in partitions.values()), default=0)
+    revision = max((partition.status().revision for partition in partitions.values()), default=0)
     return SurvivorState(survivor, others, level, held, recreated, torn, revision, unreadable)
 
 
 def _has_joined(replica: RecoveredReplica) -> bool:
-    """Return whether `replica` has joined its Raft group. A replica has joined if it is a voter, or
-    if it has ever received data from the group.
-    """
+    """Return whether `replica` is a voter or has ever received data from its group."""
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
 
 
 def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
-    """Return the cross-partition transactions that are unfinished in the partition state
-    `machine`.
-    """
+    """Return the transactions that are unfinished in one partition."""
     answer = machine.read(Query(transactions=TransactionsQuery()))
     assert isinstance(answer, Result), "the query must complete in one step"
     return answer.transactions.transactions
@@ -220,20 +219,18 @@ def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
 def _time_after_pending_deadlines(
     group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
 ) -> int:
-    """Return the time at which to start the clock of the empty partition that replaces the lost
-    partition `group` in disaster recovery.
+    """Return the log time at which the empty replacement of the lost `group` starts.
 
-    The time, in milliseconds, is just after the deadlines of all pending transactions that the lost
-    partition was coordinating. It is 0 if there are no such transactions.
+    It is just after the deadlines of the pending transactions whose primary is `group`, or 0.
     """
     # With this time, the new partition treats these transactions as expired. It aborts them when
     # other partitions query their outcome.
     return max(
         (
-            one.transaction.not_after + 1
+            info.transaction.not_after + 1
             for known in transactions.values()
-            for one in known
-            if one.outcome == PENDING and one.transaction.primary == group
+            for info in known
+            if info.outcome == PENDING and info.transaction.primary == group
         ),
         default=0,
     )
@@ -242,30 +239,28 @@ def _time_after_pending_deadlines(
 def _torn_transactions(
     found: Mapping[GroupId, Sequence[TransactionInfo]], lost: Collection[GroupId]
 ) -> Iterator[str]:
-    """Yield a warning for each cross-partition transaction that may lose its outcome or some of its
-    writes when a new cluster is created from one surviving node.
+    """Yield a warning for each transaction that may lose its outcome or some of its writes.
 
-    `found` maps each surviving partition to its transactions. `lost` lists the partitions that did
-    not survive.
+    `found` has the transactions of each surviving partition.
     """
     waiting = {
-        (group, one.transaction.number)
+        (group, info.transaction.number)
         for group, transactions in found.items()
-        for one in transactions
-        if one.outcome == PENDING
+        for info in transactions
+        if info.outcome == PENDING
     }
     for group, transactions in found.items():
-        for one in transactions:
-            identity = one.transaction
+        for info in transactions:
+            identity = info.transaction
             name = f"{identity.number.hex()}-{identity.primary}-{identity.not_after}"
-            if one.outcome == PENDING and identity.primary in lost:
+            if info.outcome == PENDING and identity.primary in lost:
                 yield (
                     f"transaction {name}: its outcome was lost with group {identity.primary}; its "
                     f"writes in group {group} are discarded, unless another group has recorded "
                     "the commit"
                 )
-            elif one.outcome == COMMITTED:
-                for other in one.participants:
+            elif info.outcome == COMMITTED:
+                for other in info.participants:
                     if other in lost or (other, identity.number) not in waiting:
                         yield (
                             f"transaction {name}: it was committed, but its writes in group "
@@ -282,11 +277,9 @@ def _empty_replica(
     write_quorum: int,
     stamp: int,
 ) -> RecoveredReplica:
-    """Return a new, empty replica of the partition `group`, for use when no copy of the partition's
-    data has survived.
+    """Return an empty replica of the lost partition `group`, which is the group's only voter.
 
-    The new replica is the only voter of its Raft group. Its replica id is one that this node has
-    never used in that group.
+    Its replica id is one that this node has never used in that group.
     """
     known = check.reading.state.retired.get(group, 0)
     present = check.replicas.get(group)
@@ -314,8 +307,7 @@ def _empty_replica(
 def _replacement_records(
     recreated: Mapping[GroupId, RecoveredReplica], check: LogCheck
 ) -> list[Record]:
-    """Return write-ahead log records that create an empty replica for each partition whose data was
-    lost.
+    """Return the records that create an empty replica for each lost partition.
 
     Without these replicas, operations that span all partitions would fail forever. Any pending
     transaction that a lost partition was coordinating will be aborted, because the empty replica
@@ -336,14 +328,13 @@ def recovery(
     cluster_id: bytes,
     revision: int,
 ) -> list[Record]:
-    """Return the write-ahead log records that make the surviving node the only member of a new
-    cluster, after the old cluster has permanently lost its quorum.
+    """Return the records that make the survivor the only member of a new cluster.
 
-    The records store the new cluster id, and append two entries to the log of each Raft group:
+    The records store the new cluster id, and append two entries to the log of each group:
 
     1. A configuration in which the survivor is the only voter.
-    2. A command. In a partition, it raises the revision to `revision`. In the metadata group, it
-       removes the other members and enables the newest data formats of this release.
+    2. A command. In a partition, it raises the revision to `revision`. In the catalog, it removes
+       the other members and raises the feature level to that of this release.
 
     `revision` should exceed every revision of the old cluster, so that fencing tokens keep
     increasing. Afterwards, a request for an older revision fails as compacted.
@@ -386,8 +377,7 @@ def recovery(
 
 
 def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
-    """Return a copy of `old`, the record of a cluster's initial members and settings, with a new
-    cluster id. Used in disaster recovery, when one surviving node becomes a new cluster.
+    """Return a copy of the bootstrap record `old` with a new cluster id.
 
     The new id keeps the two clusters apart if the other nodes return and elect their own leader.
     The surviving node rejects the old cluster's peers and clients, and old nodes can rejoin only
@@ -404,21 +394,17 @@ def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
 
 
 def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) -> Entry:
-    """Return a configuration log entry that makes `replica` the only voter of its Raft group. Used
-    in disaster recovery, after the group has permanently lost its quorum.
+    """Return a configuration entry that makes `replica` the only voter of its group.
 
     The entry has a higher term than any that the replica has seen, and goes at the end of its log.
     Committing it also commits all earlier entries, which may hold acknowledged writes.
 
-    `version` is the version number of the new configuration.
+    `version` is the index of the catalog entry that removes the lost nodes.
     """
-    end, before = last_entry(replica), newest_configuration(replica)
-    # Configuration versions are indexes in the log of the cluster's metadata group. `version` must
-    # be the index of the entry that removes the lost nodes.
-    #
-    # A leader ignores a desired member list that is older than `version`, so it cannot add the lost
-    # nodes back. `version` may be lower than `before.version`, because this node's metadata may be
-    # behind the metadata that the group's last leader used.
+    end = last_entry(replica)
+    before = newest_configuration(replica)
+    # `version` may be lower than `before.version`, because this node's catalog may be behind the
+    # one that the group's last leader used.
     configuration = Configuration(
         voters=(replica.replica,),
         outgoing=(),
@@ -438,13 +424,9 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
 
 
 def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
-    """Return the data loss warning that the operator must confirm before a new cluster is created
-    from one surviving node.
-    """
-    own, other_names = (
-        survivor_state.survivor.name,
-        ", ".join(sorted(survivor_state.others)) or "none",
-    )
+    """Return the data loss warning that the operator must confirm."""
+    own = survivor_state.survivor.name
+    other_names = ", ".join(sorted(survivor_state.others)) or "none"
     torn = list(survivor_state.transactions[:TRANSACTIONS_SHOWN_MAX])
     if len(survivor_state.transactions) > len(torn):
         torn.append(f"and {len(survivor_state.transactions) - len(torn)} transactions more")
@@ -492,16 +474,14 @@ def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
 
 
 def _loss_lines(replica: RecoveredReplica) -> Iterator[str]:
-    last = replica.log_start[0] + len(replica.entries)
-    term = replica.entries[-1].term if replica.entries else replica.log_start[1]
-    stamp = replica.entries[-1].stamp if replica.entries else replica.log_start_stamp
+    last = last_entry(replica)
     yield (
-        f"group {replica.group}: every entry after {last} (term {term}, log time {stamp} ms), and "
-        "any earlier entry that a later leader replaced"
+        f"group {replica.group}: every entry after {last.index} (term {last.term}, log time "
+        f"{last.stamp} ms), and any earlier entry that a later leader replaced"
     )
     commit = replica.hard_state.commit
-    if commit < last:
+    if commit < last.index:
         yield (
-            f"group {replica.group}: entries {commit + 1} to {last} were not known to be committed "
-            "here; they are kept and will be committed"
+            f"group {replica.group}: entries {commit + 1} to {last.index} were not known to be "
+            "committed here; they are kept and will be committed"
         )

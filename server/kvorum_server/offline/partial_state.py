@@ -82,8 +82,11 @@ class PartialState:
                 continue
             before = next(self._engine.scan(start, min(hole.start, end), reverse=True), None)
             after = next(self._engine.scan(max(hole.end, start), end), None)
-            bounds = [f"after {_shown(before[0])}"] if before else []
-            bounds += [f"before {_shown(after[0])}"] if after else []
+            bounds = []
+            if before:
+                bounds.append(f"after {_shown(before[0])}")
+            if after:
+                bounds.append(f"before {_shown(after[0])}")
             self.losses.append(f"any key {' and '.join(bounds)}" if bounds else "all keys")
         for table, description in _DESCRIPTIONS.items():
             if touches(self._holes, self._space, table):
@@ -124,12 +127,12 @@ class PartialState:
         return large_key(self._space, key) if len(version) == SUMMARY_BYTES else b""
 
     def _ttl_rows(self) -> Iterator[Row]:
-        # An indexed lease must have exactly one key.
-        used = {
-            lease_of(version)
-            for key, version in self._scan(Table.CURRENT)
-            if not (value_key := self._value_key(key, version)) or self._engine.get(value_key)
-        }
+        # An indexed lease must have exactly one key, so omit those whose key was lost.
+        used = set()
+        for key, version in self._scan(Table.CURRENT):
+            value_key = self._value_key(key, version)
+            if not value_key or self._engine.get(value_key):
+                used.add(lease_of(version))
         index = TtlIndex(self._space, Overlay(self._engine))
         counts: Counter[int] = Counter()
         for key, row in self._scan(Table.TTL):

@@ -2,7 +2,7 @@
 
 The command has two operations:
 
-- Skip a Raft log entry that crashes the server whenever it is applied.
+- Skip a log entry that crashes the server whenever it is applied.
 - Create a new cluster from this node after most other nodes are permanently lost (see
   ``new_cluster.py``).
 
@@ -40,8 +40,7 @@ class EntryName:
 
     @classmethod
     def parse(cls, word: str) -> "EntryName":
-        """Parse the command-line argument `word`, which identifies a log entry as
-        ``GROUP:INDEX:CHECKSUM``.
+        """Parse ``GROUP:INDEX:CHECKSUM``.
 
         >>> EntryName.parse("1:17:00c0ffee")
         EntryName(group=1, index=17, checksum=12648430)
@@ -55,9 +54,7 @@ class EntryName:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvorum-server recover``, which skips a log entry or creates a new cluster from one
-    surviving node. Return 0 on success.
-    """
+    """Run ``kvorum-server recover``, and return its exit code."""
     given = _parse_arguments(arguments)
     if given.skip_entry is not None:
         skip_entry(given.data, given.skip_entry)
@@ -69,13 +66,12 @@ def main(arguments: Sequence[str]) -> int:
 
     def confirm(warning: str) -> str:
         print(warning)
-        return (
-            str(given.yes)
-            if given.yes is not None
-            else _prompt("Type the cluster id to continue: ")
-        )
+        if given.yes is not None:
+            return str(given.yes)
+        return _prompt("Type the cluster id to continue: ")
 
-    cluster_id, revision = secrets.token_bytes(CLUSTER_ID_BYTES), time.time_ns() // 1000
+    cluster_id = secrets.token_bytes(CLUSTER_ID_BYTES)
+    revision = time.time_ns() // 1000
     # At the prompt, the operator reads what is lost before confirming.
     may_lose_rows = given.accept_loss or given.yes is None
     instructions = force_new_cluster(
@@ -139,9 +135,7 @@ def _prompt(prompt: str) -> str:
 
 
 def skip_entry(data: Path, name: EntryName) -> None:
-    """Mark one Raft log entry to be applied as a no-op, by adding a record to a stopped node's
-    write-ahead log. `data` is the node's data directory. `name` holds the entry's group, index and
-    checksum, as shown by ``verify --entry``.
+    """Mark an entry to be applied as a no-op by the stopped node in the directory `data`.
 
     Use this if applying the entry crashes the server on every start. It must be done on every node
     that holds the group, because the replicas would otherwise diverge. If the node has not received

@@ -26,7 +26,7 @@ def partition_of(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica
 
 
 def rows_at(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica, index: int) -> Overlay:
-    """Return the rows of `replica` after the whole entry `index`, including its sweep."""
+    """Return the rows of `replica` after the entry `index`, with any large delete completed."""
     overlay = Overlay(engine)
     shortened = replace(replica, entries=replica.entries[: index - replica.log_start[0]])
     if replica.group == CATALOG_GROUP:

@@ -26,7 +26,7 @@ class Finding:
     message: str
 
     def line(self) -> str:
-        """Return this report of a corruption as one line of text.
+        """Return this finding as one line of text.
 
         >>> Finding("log/0000000000000001.wal", 640, "a write cannot be read").line()
         'log/0000000000000001.wal at byte 640: a write cannot be read'
@@ -36,18 +36,14 @@ class Finding:
 
 
 class Findings:
-    """The corruption found so far. Every instance is counted, but only ``FINDINGS_MAX`` are
-    kept.
-    """
+    """The corruption found so far."""
 
     def __init__(self) -> None:
         self.kept: list[Finding] = []
         self.count = 0
 
     def add(self, file: str, offset: int | None, message: str) -> None:
-        """Count a corruption found at `offset` in `file`. Keep its details for the report, unless
-        ``FINDINGS_MAX`` corruptions are already kept.
-        """
+        """Count a finding, and keep it unless ``FINDINGS_MAX`` are already kept."""
         self.count += 1
         if len(self.kept) < FINDINGS_MAX:
             self.kept.append(Finding(file, offset, message))
@@ -80,9 +76,7 @@ class GroupReport:
 
 @dataclass(slots=True)
 class DirectoryReport:
-    """The result of ``kvorum-server verify`` for one data directory: the node's identity,
-    statistics about its log and replicas, and any corruption found.
-    """
+    """The result of ``kvorum-server verify`` for one data directory."""
 
     directory: str
     identity: str = ""
@@ -127,9 +121,9 @@ class DirectoryReport:
     def as_text(self) -> str:
         """Return the report as human-readable text."""
         records = ", ".join(f"{count} {name}" for name, count in sorted(self.records.items()))
+        cluster = f"cluster {self.cluster_id}" if self.cluster_id else "no cluster yet"
         lines = [
-            f"node      {self.identity}, started {self.boot} times, "
-            f"{f'of cluster {self.cluster_id}' if self.cluster_id else 'of no cluster yet'}",
+            f"node      {self.identity}, started {self.boot} times, of {cluster}",
             f"log       {self.segments} segments and {self.spare_segments} spare ones, "
             f"{self.writes} writes, {self.entries} entries",
             f"records   {records or 'none'}",
@@ -151,30 +145,36 @@ def _table(groups: Sequence[GroupReport]) -> list[str]:
     head = ("GROUP", "REPLICA", "TERM", "VOTE", "COMMIT", "APPLIED", "LOG", "MEMBERS", "ROWS")
     rows = [
         (
-            str(one.group),
-            str(one.replica),
-            str(one.term),
-            str(one.vote or "-"),
-            str(one.commit),
-            "lost" if one.state_lost else "?" if one.applied is None else str(one.applied),
-            f"{one.log_first}-{one.log_last}" if one.log_last >= one.log_first else "empty",
-            _members(one),
-            ", ".join(f"{count} {table}" for table, count in one.rows.items()) or "none",
+            str(group.group),
+            str(group.replica),
+            str(group.term),
+            str(group.vote or "-"),
+            str(group.commit),
+            _applied(group),
+            f"{group.log_first}-{group.log_last}" if group.log_last >= group.log_first else "empty",
+            _members(group),
+            ", ".join(f"{count} {table}" for table, count in group.rows.items()) or "none",
         )
-        for one in groups
+        for group in groups
     ]
     widths = [max(map(len, column)) for column in zip(head, *rows, strict=True)]
     return [_aligned(row, widths) for row in (head, *rows)]
 
 
-def _members(one: GroupReport) -> str:
+def _applied(group: GroupReport) -> str:
+    if group.state_lost:
+        return "lost"
+    return "?" if group.applied is None else str(group.applied)
+
+
+def _members(group: GroupReport) -> str:
     """Format the voters and learners of a group.
 
     >>> _members(GroupReport(1, 1, 1, 1, 0, 0, 0, 0, 1, 0, [1, 4], [1, 2], [5], [], False))
     '1 4, outgoing 1 2, learners 5'
     """
-    parts = [" ".join(map(str, one.voters))]
-    for name, replicas in (("outgoing", one.outgoing), ("learners", one.learners)):
+    parts = [" ".join(map(str, group.voters))]
+    for name, replicas in (("outgoing", group.outgoing), ("learners", group.learners)):
         if replicas:
             parts.append(f"{name} {' '.join(map(str, replicas))}")
     return ", ".join(parts)

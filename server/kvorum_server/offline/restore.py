@@ -82,9 +82,7 @@ class Restore:
     """The names and values of the cluster limits to raise."""
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
-        """Return the id for `purpose`, such as "node n1", as a hash of `checksum` and the
-        options.
-        """
+        """Return the id for `purpose`, such as "node n1": a hash of `checksum` and the options."""
         digest = hashlib.blake2b(digest_size=size_bytes, person=b"kvorum restore")
         numbers = f"{self.replicas} {self.revision_bump} {self.partitions or 0} {self.write_quorum}"
         if self.revision_min:  # omitted if 0, to match releases without this option
@@ -132,9 +130,7 @@ class Restore:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvorum-server restore``, and print its progress and a summary as JSON lines. Return the
-    exit code.
-    """
+    """Run ``kvorum-server restore``, which prints JSON lines. Return the exit code."""
     wanted = _parse_arguments(arguments)
     try:
         restored = restore(wanted, _print_progress)
@@ -218,9 +214,7 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
 
 
 def _check_target(data: Path) -> None:
-    """Raise RestoreError unless `data` is missing or empty, is not a mount point, and has no
-    staging directory of another restore.
-    """
+    """Raise RestoreError unless a staging directory can be created and renamed to `data`."""
     if data.is_mount():
         raise RestoreError(
             f"{data} is a mount point, which cannot be replaced in one step; "
@@ -382,9 +376,7 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
 
 
 def _add_changes(options: ToolOptions) -> None:
-    """Add to the argument parser `options` the flags that make the restored cluster differ from the
-    backup, such as ``--without-users`` and ``--revision-bump``.
-    """
+    """Add the options that make the restored cluster differ from the backup."""
     options.add_argument(
         "--revision-bump",
         type=_number(1, REVISION_BUMP_MAX),

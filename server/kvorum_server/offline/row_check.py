@@ -1,7 +1,7 @@
-"""Verifies the key-value pairs (*rows*) that one replica has in the storage engine.
+"""Verifies the rows of one replica.
 
 Each row must have the format that ``kv/rows.py`` defines. The rows must also be consistent with
-each other and with the replica's Raft log. The engine verifies the checksum of every block that it
+each other and with the replica's log. The engine verifies the checksum of every block that it
 reads, so reading all rows also verifies the database files.
 
 This module does not compare the data with other nodes. Running nodes do that by exchanging hashes
@@ -116,16 +116,15 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
 
 
 class InvalidRow(Exception):
-    """A key-value pair in the storage engine is invalid. The message describes what was found."""
+    """A row is invalid. The message describes what was found."""
 
 
 class RowCheck:
-    """Verifies the key-value pairs (rows) that one replica has in the storage engine. Afterwards,
-    ``counts`` has the row count of each table.
+    """Verifies the rows of one replica. Afterwards, ``counts`` has the row count of each table.
 
     It checks these conditions:
 
-    - The last applied entry is in the Raft log.
+    - The last applied entry is in the log.
     - The rows include all entries that the write-ahead log records as flushed to the database.
     - A key's current version is identical to the copy in the stored watch event for that change.
     - A key's revisions are in order, and none is higher than the replica's revision.
@@ -136,7 +135,7 @@ class RowCheck:
     - A key and its lease refer to each other.
     - Transactions and cached request results can be parsed, and are not newer than the last applied
       entry.
-    - The cluster's metadata can be parsed.
+    - The catalog's rows can be parsed.
 
     Compacted rows that have not been deleted yet are ignored.
     """
@@ -213,9 +212,7 @@ class RowCheck:
             self._report(key, f"the {table} row has an invalid length: {error}")
 
     def _search_events(self) -> None:
-        """Report as corruption each stored version of a key for which no watch event is stored.
-        This check is slow, because it searches for the event of every version.
-        """
+        """Report each version that has no event. The search is slow."""
         for table, check in (
             (Table.CURRENT, self._event_of_current),
             (Table.HISTORY, self._event_of_pointer),
@@ -238,7 +235,7 @@ class RowCheck:
             if least:
                 self._report(
                     MetaRow.key(self._space),
-                    (f"the meta row is missing, but the log records a checkpoint at entry {least}"),
+                    f"the meta row is missing, but the log records a checkpoint at entry {least}",
                 )
             return
         try:
@@ -264,6 +261,8 @@ class RowCheck:
                 )
 
     # --- Checks by table ---
+    # Each receives the row key without its space and table (`rest`), and the row. `escaped` is
+    # always an escaped user key.
 
     def _other_meta(self, rest: bytes, row: bytes) -> None:
         if rest == LIMITS_ROW:
@@ -316,10 +315,13 @@ class RowCheck:
             self._unmatched += 1
 
     def _value(self, rest: bytes, _: bytes) -> None:
-        revision, escaped = rest[: REVISION.size], rest[REVISION.size :]
+        revision = rest[: REVISION.size]
+        escaped = rest[REVISION.size :]
         version = self._engine.get(self._current_prefix + escaped) or b""
+        # The second field of a version is its mod revision.
         if version[REVISION.size : 2 * REVISION.size] != revision:
-            version = (self._engine.get(self._history_prefix + escaped + revision) or b"")[1:]
+            past = self._engine.get(self._history_prefix + escaped + revision) or b""
+            version = past[1:]  # without the HistoryKind
         if not is_reference(version):
             raise InvalidRow(
                 "the database is corrupt: found a large value that belongs to no version of a key"
@@ -363,7 +365,8 @@ class RowCheck:
 
     def _history(self, rest: bytes, row: bytes) -> None:
         meta = self._meta_row()
-        escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
+        escaped = rest[: -REVISION.size]
+        (revision,) = REVISION.unpack(rest[-REVISION.size :])
         if not escaped.endswith(KEY_END) or not row or revision > meta.revision:
             raise InvalidRow(
                 "a stored history record (a past version of a key) is corrupt: it is empty, has "
@@ -402,7 +405,8 @@ class RowCheck:
                 )
 
     def _event_of_pointer(self, rest: bytes, row: bytes) -> None:
-        escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
+        escaped = rest[: -REVISION.size]
+        (revision,) = REVISION.unpack(rest[-REVISION.size :])
         is_compacted = revision <= self._meta_row().compacted_revision
         if is_reference(row[1:]) and not (is_compacted or self._has_event(escaped, row[1:])):
             raise InvalidRow(
@@ -423,11 +427,7 @@ class RowCheck:
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """Check that a key was written or deleted at the revision `superseding`. Raise InvalidRow
-        if the database has no record of such a change.
-
-        `escaped` is the key in its storage encoding.
-        """
+        """Raise InvalidRow unless the key was written or deleted at the revision `superseding`."""
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)
         if current is not None and mod_revision(current) == superseding:
@@ -472,10 +472,9 @@ class RowCheck:
             self._match(escape(key), revision, version, number)
 
     def _match(self, escaped: bytes, revision: int, version: bytes, number: int) -> None:
-        """Check a stored watch event against the stored versions of the event's key. Raise
-        InvalidRow if the key has no current or past version at the event's `revision`.
+        """Match an event to its key's version at `revision`. Raise InvalidRow if there is none.
 
-        `escaped` is the key in its storage encoding.
+        `number` is the key's version number, which is 0 for a deletion.
         """
         if number:
             current = self._engine.get(self._current_prefix + escaped)
@@ -489,8 +488,8 @@ class RowCheck:
                 f"the database is corrupt: a change event is stored for revision {revision} of key "
                 f"{unescape(escaped)!r}, but that version of the key is missing from storage"
             )
-        place = VERSION.unpack_from(version)[4:]
-        is_pointer = past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place
+        _, _, _, _, chunk, offset = VERSION.unpack_from(version)
+        is_pointer = past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == (chunk, offset)
         if is_pointer or (is_reference(version) and past[1:] == version):
             self._unmatched -= 1
 
@@ -539,17 +538,16 @@ class RowCheck:
         return None if row is None else lease_in(row, 1, is_indexed=True)
 
     def _ttl(self, rest: bytes, row: bytes) -> None:
-        (identity,), lease = LEASE_ID.unpack(rest), lease_in(row, 1, is_indexed=True)
+        (identity,) = LEASE_ID.unpack(rest)
+        lease = lease_in(row, 1, is_indexed=True)
         self._ttl_counts[lease.owner] += 1
         self._lease(rest, row)
         needed = [(Table.TTL_DEADLINE, lease.deadline, identity), (Table.TTL_OWNER, 0, lease.owner)]
         if lease.owner:
             needed.append((Table.TTL_OWNER, lease.owner, identity))
         for table, *numbers in needed:
-            if (
-                self._engine.get(table_prefix(self._space, table) + TTL_INDEX.pack(*numbers))
-                is None
-            ):
+            index_key = table_prefix(self._space, table) + TTL_INDEX.pack(*numbers)
+            if self._engine.get(index_key) is None:
                 raise InvalidRow(f"lease {identity} is missing from the index {table.name.lower()}")
 
     def _ttl_deadline(self, rest: bytes, row: bytes) -> None:
@@ -560,14 +558,18 @@ class RowCheck:
     def _ttl_owner(self, rest: bytes, row: bytes) -> None:
         owner, number = TTL_INDEX.unpack(rest)
         if not owner:
-            (count,), found = TTL_COUNT.unpack(row), self._ttl_counts[number]
+            # This row counts the keys of the user `number`. The TTL table sorts earlier, so all of
+            # them have been seen.
+            (count,) = TTL_COUNT.unpack(row)
+            found = self._ttl_counts[number]
             if count != found:
                 raise InvalidRow(f"user {number} has {found} keys with a TTL, not {count}")
         elif row or (lease := self._indexed(number)) is None or lease.owner != owner:
             raise InvalidRow(f"the indexed lease {number} is missing or has another owner")
 
     def _lease_key(self, rest: bytes, row: bytes) -> None:
-        (lease,), escaped = LEASE_ID.unpack_from(rest), rest[LEASE_ID.size :]
+        (lease,) = LEASE_ID.unpack_from(rest)
+        escaped = rest[LEASE_ID.size :]
         stored = self._engine.get(self._lease_prefix + LEASE_ID.pack(lease))
         if row or (stored is None and self._indexed(lease) is None):
             raise InvalidRow(
@@ -640,6 +642,7 @@ class RowCheck:
         """Return whether the event of `reference` is stored. A reference lacks its position."""
         start = self._event_prefix + EVENT_KEY.pack(mod_revision(reference), 0)
         rows = self._engine.scan(start, table_end(self._space, Table.EVENT))
+        # The event rows of one entry differ only in the last two bytes of the key, the chunk.
         _, entry_rows = next(groupby(rows, lambda row: row[0][:-2]), (b"", iter(())))
         wanted = (unescape(escaped), reference)
         return any(event[1:] == wanted for _, row in entry_rows for _, event in _events(row))
@@ -683,7 +686,8 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
     """Yield ``(offset, (previous revision, key, version))`` for each event in `row`. Raise
     InvalidRow if an event is truncated.
     """
-    offset, size = EVENT_ROW.size, events_end(row)
+    offset = EVENT_ROW.size
+    size = events_end(row)
     if size <= offset:
         raise InvalidRow(f"a row of change events has {len(row)} bytes, but no event")
     _parsed(EventTrailer, row[size : -TRAILER_LENGTH.size])
@@ -701,9 +705,7 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
 
 
 def _parses(message: type[Message]) -> Callable[[bytes, bytes], None]:
-    """Return a validator for stored key-value pairs. The validator checks that the value can be
-    parsed as the given protobuf class.
-    """
+    """Return a check that a row can be parsed as `message`."""
 
     def check(_: bytes, row: bytes) -> None:
         _parsed(message, row)

@@ -88,7 +88,7 @@ class _Copy:
 
 
 class _Rows(NamedTuple):
-    """The rows of a copy at some log index, without an unfinished sweep."""
+    """The rows of a copy at some log index, with any large delete completed."""
 
     source: RowSource
     space: int
@@ -189,7 +189,10 @@ class Salvage:
         """
         # A complete log is replayed, which needs no stored row.
         is_replayed = has_whole_log(replica) and has_whole_log(newest)
-        meta, is_whole = (None, True) if is_replayed else self._assemble(replica, newest, copies)
+        if is_replayed:
+            meta, is_whole = None, True
+        else:
+            meta, is_whole = self._assemble(replica, newest, copies)
         rebuilt = self._adopt(replica, meta)
         if _recency(newest) > _recency(rebuilt):
             rebuilt = self._extend(rebuilt, meta, newest)
@@ -263,7 +266,7 @@ class Salvage:
             self.losses.append(f"group {replica.group}: possibly the latest writes to {shown}")
 
     def install(self, disk: FileDisk) -> list[Record]:
-        """Move the states into the node's database. Return the records that make them count.
+        """Move the states into the node's database, and return the records that activate them.
 
         Until those are written, the salvage can be repeated from the quarantined database.
         """
@@ -272,7 +275,8 @@ class Salvage:
         if state.is_dir() and any(state.iterdir()):
             reason = recorded_corruption(state) or _REPLACED
             quarantine_state(self._data, EarlierDamage(reason), self._lost_spaces)
-        # Only now, because a node deletes the rows of lost states from its current database.
+        # This must follow the quarantine, because a node deletes the rows of lost states from its
+        # current database.
         write_records(disk, [StateLost(replica.group, replica.replica) for replica in replicas])
         make_state_directory(self._data, self._check.reading.state.identity)
         with closing(RocksEngine(state, Config())) as engine:
@@ -287,7 +291,8 @@ class Salvage:
 
         Return its meta row, and whether it has all its rows and its history.
         """
-        group, space = replica.group, replica.space
+        group = replica.group
+        space = replica.space
         latest = self._latest_of(replica, copies)
         copies = [copy for copy in copies if copy is latest or not copy.contradiction]
         base, *peers = self._rows_at(latest, copies)
@@ -298,7 +303,9 @@ class Salvage:
             if holes:
                 raise ToolError(f"part of the cluster's members and users is unreadable; {REMEDY}")
             return latest.meta, True
-        if not holes and not any(touches(merge.gaps, base.space, t) for t in _UNEVEN_TABLES):
+        # A table that differs between replicas may be inconsistent if it mixes two copies.
+        is_mixed = any(touches(merge.base_holes, base.space, table) for table in _UNEVEN_TABLES)
+        if not holes and not is_mixed:
             return latest.meta, True
         if touches(holes, space, Table.META):
             self._complete_meta(group, base, space)
@@ -342,7 +349,8 @@ class Salvage:
 
     def _advanced(self, copy: _Copy, latest: _Copy) -> _Rows | None:
         """Return the rows of `copy` at the index of `latest`, or None if no log leads there."""
-        space, index = copy.replica.space, latest.meta.index
+        space = copy.replica.space
+        index = latest.meta.index
         if copy.meta.index == index and copy.engine.get(MetaRow.key(space) + SWEEP) is None:
             return _Rows(copy.engine, space)
         for log in (copy.replica, latest.replica):
@@ -395,18 +403,17 @@ class _Merge:
     def __init__(self, base: _Rows, peers: list[_Rows]) -> None:
         self._base = base
         self._peers = peers
-        self.gaps: list[Hole] = []
-        """The holes of `base`."""
+        self.base_holes: list[Hole] = []
         self.holes: list[Hole] = []
-        """Their parts that no peer can read. Both lists use the space of `base`."""
+        """The parts of ``base_holes`` that no peer can read. Both use the space of `base`."""
 
     def rows(self) -> Iterator[Row]:
         """Yield the rows, and then set the two lists."""
         space = self._base.space
         yield from readable_rows(
-            self._base.source, space_prefix(space), space_prefix(space + 1), self.gaps
+            self._base.source, space_prefix(space), space_prefix(space + 1), self.base_holes
         )
-        self.holes = self.gaps
+        self.holes = self.base_holes
         for peer, peer_space in self._peers:
             remaining: list[Hole] = []
             for hole in self.holes:

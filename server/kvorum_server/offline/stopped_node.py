@@ -25,8 +25,7 @@ from kvorum_server.storage.wal import WriteAheadLog
 
 @contextmanager
 def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
-    """Lock and read the write-ahead log in the data directory `data` of a stopped node, without
-    changing it. Yield the log's directory and its verified contents.
+    """Lock and read the log of the stopped node in `data`. Yield its directory and contents.
 
     Raise ToolError if the log is corrupt, or ConfigError if there is none.
     """

@@ -3,8 +3,8 @@
 This tool prints a login token with all permissions, valid for one hour, with which the operator can
 reset a password. The node must be stopped, and its data is not changed.
 
-The tool reads the key that signs tokens from the node's copy of the cluster's metadata. Access to a
-node's disk therefore implies full access to the cluster.
+The tool reads the key that signs tokens from the node's copy of the catalog. Access to a node's
+disk therefore implies full access to the cluster.
 """
 
 from collections.abc import Sequence

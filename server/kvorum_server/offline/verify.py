@@ -69,8 +69,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def parse_entry_position(word: str) -> tuple[GroupId, int]:
-    """Parse a command-line argument of the form ``GROUP:INDEX`` into a Raft group id and a log
-    index.
+    """Parse ``GROUP:INDEX``.
 
     >>> parse_entry_position("1:17")
     (1, 17)
@@ -82,15 +81,11 @@ def parse_entry_position(word: str) -> tuple[GroupId, int]:
 
 
 def _no_progress(what: str, done: int, count: int) -> None:
-    """Do nothing. This is the progress callback for a run that shows no progress bar."""
+    """Show nothing."""
 
 
 def _bar(what: str, done: int, count: int) -> None:
-    """Draw a one-line progress bar on standard error, and erase it on completion.
-
-    `what` is the bar's label. `done` is the number of finished items, and `count` is the total, or
-    0 if unknown.
-    """
+    """Draw a one-line progress bar on standard error, and erase it on completion."""
     filled = BAR_CELLS * done // count if count else 0
     bar = f"[{'=' * filled}{' ' * (BAR_CELLS - filled)}] {done} of {count}" if count else f"{done}"
     end = "\r\x1b[K" if count and done == count else ""
@@ -100,9 +95,9 @@ def _bar(what: str, done: int, count: int) -> None:
 def verify(data: Path, progress: Progress) -> DirectoryReport:
     """Check the data directory `data` for corruption, and return a report.
 
-    The write-ahead log is checked first. It lists the replicas, their storage key prefixes, and the
-    log index that each replica's data must have reached. If the log is corrupt, the stored data is
-    still read to verify its checksums.
+    The write-ahead log is checked first. It lists the replicas, their spaces, and the log index
+    that each replica's rows must have reached. If the log is corrupt, the rows are still read to
+    verify their checksums.
 
     Raise ConfigError if `data` is not a data directory, DirectoryInUse if a node is running on it,
     or NewerFormat if this program is too old for it.
@@ -117,8 +112,7 @@ def verify(data: Path, progress: Progress) -> DirectoryReport:
 
 
 def show_entry(data: Path, group: GroupId, index: int) -> str:
-    """Return one decoded Raft log entry as text, with the checksum that ``recover --skip-entry``
-    needs.
+    """Return one decoded entry as text, with the checksum that ``recover --skip-entry`` needs.
 
     This works on the readable part of a corrupt log. Raise ConfigError if the log does not contain
     the entry, and otherwise the same errors as :func:`verify`.
@@ -244,11 +238,7 @@ def _has_state(directory: Path) -> bool:
 def _check_spaces(
     engine: Engine, check: LogCheck, report: DirectoryReport, progress: Progress
 ) -> None:
-    """Verify all key-value pairs in the storage `engine`, and add the results to `report`.
-
-    Each replica's data is checked against its Raft log. Data that belongs to no usable replica gets
-    only a checksum check.
-    """
+    """Check each replica's rows against its log. For other rows, verify only the checksums."""
     spaces = {replica.space: replica for replica in check.replicas.values()}
     groups = {group.group: group for group in report.groups}
     for space in sorted({*spaces, *engine.spaces()}):
@@ -277,9 +267,7 @@ def _group_progress(group: GroupId, progress: Progress) -> Callable[[int], None]
 
 
 def _report_engine_error(damage: EngineDamage, findings: Findings) -> None:
-    """Report a RocksDB error as corruption, with the file and block offset if its message contains
-    them.
-    """
+    """Add `damage` to `findings`, with the file and offset if its message contains them."""
     place = _FILE_AND_OFFSET.search(damage.reason)
     reason = damage.reason.replace(damage.directory, STATE_DIRECTORY).strip()
     if place is None:
