@@ -44,6 +44,6 @@ def write_quorum_problem(write_quorum: int, *, replicas: int, protocol: str) -> 
         return f"{subject} needs --consensus {others}: {protocol} always uses a majority"
     if write_quorum > replicas:
         return f"{subject} is more than the {replicas} replicas of a partition; lower it"
-    if write_quorum == 1 < replicas:
+    if write_quorum == 1 and replicas > 1:
         return f"{subject} loses acknowledged writes if one node is lost; use at least 2"
     return None

@@ -15,20 +15,16 @@ FILE = "lost-nodes.json"
 
 
 def write_lost_nodes(data: Path, names: Iterable[str]) -> None:
-    """Write the file that lists the nodes that ``kvorum-server recover`` has excluded from the
-    cluster.
+    """Record the excluded `names` in the data directory `data`.
 
-    `data` is the data directory. Write errors are ignored, so that a full disk cannot make the
-    recovery fail.
+    Write errors are ignored, so that a full disk cannot make the recovery fail.
     """
     with contextlib.suppress(OSError):
         write_durably(data / FILE, json.dumps({"lost": sorted(names)}).encode() + b"\n")
 
 
 def read_lost_nodes(data: Path) -> frozenset[str]:
-    """Return the names of the nodes that a recovery excluded from the cluster, as recorded in the
-    data directory `data`. Return an empty set if there is no readable record.
-    """
+    """Return the excluded nodes, or an empty set if `data` has no readable record."""
     try:
         return frozenset(map(str, json.loads((data / FILE).read_bytes())["lost"]))
     except (OSError, ValueError, KeyError, TypeError):
@@ -36,10 +32,5 @@ def read_lost_nodes(data: Path) -> frozenset[str]:
 
 
 def forget_lost_nodes(data: Path) -> None:
-    """Delete the file that lists the nodes that ``kvorum-server recover`` has excluded from the
-    cluster.
-
-    `data` is the data directory. Call this once the list has been processed, so that the node names
-    can be reused.
-    """
+    """Delete the file once it has been processed, so that the node names can be reused."""
     (data / FILE).unlink(missing_ok=True)

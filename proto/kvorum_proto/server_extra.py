@@ -23,9 +23,7 @@ MODULES = (
 
 
 def installation_problem() -> str | None:
-    """Return an error message if the server's dependencies (`kvorum[server]`) are not installed,
-    otherwise None.
-    """
+    """Return an error message if the server's dependencies are not installed, or None."""
     if all(map(importlib.util.find_spec, MODULES)):
         return None
     return "the server is not installed: pip install 'kvorum[server]'"

@@ -5,30 +5,18 @@ client's certificate names the same user.
 """
 
 PREFIX = "user."
-"""The prefix that distinguishes an encoded user name from a login token.
-
-No login token starts with "user.", because tokens never contain a dot.
-"""
+"""Distinguishes a claim from a login token, which never contains a dot."""
 NAME_BYTES_MAX = 100
-"""The maximum number of bytes of a user name that a client sends in place of a login token.
-
-Every valid user name is shorter. The limit ensures that the name fits in the line of text with
-which a client opens a connection.
-"""
+"""Every valid user name is shorter. The limit makes a claim fit in the first line of a stream."""
 
 
 def claim_of(user: str) -> str:
-    """Encode a user name as the string that a client sends while it has no login token.
-
-    The string is not proof of identity. If auth is enabled, the node checks that the client's
-    certificate names the same user.
-    """
+    """Encode `user` as a claim."""
     return PREFIX + user.encode()[:NAME_BYTES_MAX].hex()
 
 
 def claimed_user(token: str) -> str | None:
-    """Return the user name encoded in `token`, or None if `token` does not encode one. A client
-    that has no login token sends its encoded user name instead.
+    """Return the user name in `token`, or None if `token` is not a claim.
 
     >>> claimed_user(claim_of("Zoë B")), claimed_user("AQAA"), claimed_user("user.x")
     ('Zoë B', None, None)

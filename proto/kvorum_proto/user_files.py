@@ -35,7 +35,7 @@ def decode_text(data: bytes) -> str:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        name = encoding.upper()[: len("UTF-16")].rstrip("-")
+        name = encoding.upper().removesuffix("-SIG").removesuffix("-LE").removesuffix("-BE")
         raise ValueError(f"line {line} is not {name}; save the file as UTF-8") from None
     return text if "\n" in text else text.replace("\r", "\n")
 
@@ -83,7 +83,7 @@ def private_opener(path: str, flags: int) -> int:
 
 def scratch_near(path: Path) -> Path | None:
     """Return the nearest existing parent of `path` if it is writable. ``/tmp`` is often small."""
-    directory = next((one for one in path.absolute().parents if one.is_dir()), None)
+    directory = next((parent for parent in path.absolute().parents if parent.is_dir()), None)
     return directory if directory is not None and os.access(directory, os.W_OK) else None
 
 

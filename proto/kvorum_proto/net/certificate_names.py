@@ -40,22 +40,18 @@ class SanPattern:
     suffix: str
 
     def user_in(self, kind: str, value: str) -> str:
-        """Extract a user name from one subject alternative name (SAN) of a certificate. Return an
-        empty string unless the SAN has the type, prefix and suffix that this pattern requires.
-        """
+        """Return the user name in one SAN, or "" if the SAN does not match this pattern."""
         value = value.lower() if kind == "DNS" else value
         if kind != self.kind or not value.startswith(self.prefix):
             return ""
         rest = value.removeprefix(self.prefix)
-        # A wildcard certificate does not identify one user.
-        return (
-            rest.removesuffix(self.suffix) if rest.endswith(self.suffix) and "*" not in rest else ""
-        )
+        if "*" in rest:  # a wildcard certificate does not identify one user
+            return ""
+        return rest.removesuffix(self.suffix) if rest.endswith(self.suffix) else ""
 
 
 def parse_san_patterns(text: str) -> tuple[SanPattern, ...]:
-    """Parse comma-separated patterns that extract user names from a certificate's subject
-    alternative names. Raise ValueError for an invalid one.
+    """Parse comma-separated patterns. Raise ValueError for an invalid one.
 
     >>> parse_san_patterns("DNS:*.apps.example.org")
     (SanPattern(kind='DNS', prefix='', suffix='.apps.example.org'),)
@@ -95,7 +91,9 @@ def parse_serial(text: str) -> str:
 def format_serial(number: int) -> str:
     """Format a certificate's serial number as uppercase hex, with an even number of digits."""
     digits = f"{abs(number):X}"
-    return ("-" if number < 0 else "") + "0" * (len(digits) % 2) + digits
+    if len(digits) % 2:
+        digits = f"0{digits}"
+    return f"-{digits}" if number < 0 else digits
 
 
 def node_host(name: str) -> str:
@@ -121,7 +119,7 @@ def names_in(certificate: Mapping[str, Any] | None, patterns: Sequence[SanPatter
     if not certificate:
         return Names()
     serial = format_serial(int(certificate.get("serialNumber", "0"), 16))
-    # The value of a directory name is a tuple.
+    # Other kinds are omitted, because their values need not be strings.
     sans = [san for san in certificate.get("subjectAltName", ()) if san[0] in SAN_KINDS]
     for kind, value in sans:
         if kind == "DNS" and value.endswith(NODE_SUFFIX):

@@ -38,9 +38,7 @@ class DnsName:
     kind: Literal["dns", "srv"]
     name: str
     port: int = 0
-    """The port to use with every address that this DNS name resolves to. It is 0 for an SRV name,
-    because SRV records include their own ports.
-    """
+    """0 for an SRV name, because SRV records include their own ports."""
     server: str = ""
 
     def __str__(self) -> str:

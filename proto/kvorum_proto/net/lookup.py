@@ -68,7 +68,8 @@ async def _resolver(server: str) -> Resolver:
         resolver.nameservers = list(await _getaddrinfo(address[0]))
         resolver.port = address[1]
     resolver.use_search_by_default = True
-    resolver.timeout, resolver.lifetime = TRY_SECONDS, LOOKUP_SECONDS_MAX
+    resolver.timeout = TRY_SECONDS
+    resolver.lifetime = LOOKUP_SECONDS_MAX
     return resolver
 
 
@@ -81,10 +82,12 @@ async def _services(resolver: Resolver, name: DnsName) -> Answer:
     services = [service for service in services if service.target != root]
     if not services:
         return Answer(error_text="has no SRV record that names a host")
-    looked_up = await asyncio.gather(*(_host(resolver, one.target, found) for one in services))
+    looked_up = await asyncio.gather(
+        *(_host(resolver, service.target, found) for service in services)
+    )
     records = [
-        Record(_join(host, one.port), one.priority, one.weight, _text(one.target))
-        for one, (hosts, _) in zip(services, looked_up, strict=True)
+        Record(_join(host, service.port), service.priority, service.weight, _text(service.target))
+        for service, (hosts, _) in zip(services, looked_up, strict=True)
         for host in hosts
     ]
     if not records:
@@ -162,9 +165,7 @@ def _join(host: str, port: int) -> str:
 
 
 def _clause(error: DNSException | OSError, name: DnsName) -> str:
-    """Return a phrase that describes a DNS lookup error, such as "does not exist". In an error
-    message, the phrase follows the DNS name.
-    """
+    """Describe a failed lookup in a phrase that follows the name, such as "does not exist"."""
     match error:
         case NXDOMAIN():
             return "does not exist"

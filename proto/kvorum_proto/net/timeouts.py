@@ -9,9 +9,11 @@ STEPS = 8
 
 @contextlib.asynccontextmanager
 async def stepped_timeout(seconds: float) -> AsyncIterator[None]:
-    """Like ``asyncio.timeout``, but a long loop iteration uses one of STEPS parts of `seconds`.
+    """Like ``asyncio.timeout``, but time in which the event loop is blocked counts only in part.
 
-    An overloaded process would otherwise discard connections whose responses have already arrived.
+    The timeout runs as STEPS consecutive timers, so one long loop iteration uses up at most one of
+    them. An overloaded process would otherwise discard connections whose responses have already
+    arrived.
     """
     timer: asyncio.TimerHandle
 

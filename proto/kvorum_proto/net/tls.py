@@ -30,9 +30,7 @@ never selected, and it proves nothing.
 """
 
 ANY_NODE = "*" + NODE_SUFFIX
-"""A special value for the expected server name of a TLS connection. With this value, the client
-skips the host name check and accepts the certificate of any node of the cluster.
-"""
+"""An expected server name that accepts the certificate of any node of the cluster."""
 
 NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNKNOWN_PROTOCOL")
 """The OpenSSL errors which mean that the peer did not respond with TLS."""
@@ -65,8 +63,7 @@ class TlsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """The paths of the PEM files for TLS: the CA certificate, this program's certificate and its
-    private key.
+    """The paths of the PEM files for TLS.
 
     `ca` verifies peers; if empty, the system's CAs are used. `certificate` and `key` identify this
     program and are optional for a client.
@@ -87,9 +84,7 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """The TLS contexts and PEM data that were loaded together from the CA, certificate and key
-    files.
-    """
+    """The contexts and PEM data from one version of the files."""
 
     client: ssl.SSLContext
     any_host: ssl.SSLContext | None = None
@@ -122,16 +117,15 @@ class Tls:
         self._seen, self._loaded = self._load()
 
     def _load(self) -> tuple[list[tuple[int, int, int]], _Loaded]:
-        """Load the PEM files, and return their inode, mtime and size together with the TLS
-        contexts. Raise TlsError if a file is unusable or keeps changing.
-        """
+        """Return the files' ``_state`` and contents. Raise TlsError if a file is unusable."""
         files = self.files
         for _ in range(LOAD_ATTEMPTS):
             seen = _state(files)
             client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
             if not files.certificate:
                 return seen, _Loaded(client)
-            any_host, server = _any_host_context(files), _context(files, ssl.PROTOCOL_TLS_SERVER)
+            any_host = _any_host_context(files)
+            server = _context(files, ssl.PROTOCOL_TLS_SERVER)
             loaded = _Loaded(client, any_host, server, _read(files.certificate), _read(files.key))
             # Each step reads the files again, so they match only if no file was replaced meanwhile.
             if _state(files) == seen:
@@ -196,9 +190,7 @@ class _ServerObject(ssl.SSLObject):
     _verification_error: ssl.SSLCertVerificationError | None = None
 
     def do_handshake(self) -> None:
-        """Continue the TLS handshake. If the peer's certificate is invalid, raise the error only on
-        the next call, so that the TLS alert is sent to the peer first.
-        """
+        """Continue the handshake. A certificate error is raised only by the next call."""
         if self._verification_error is not None:
             raise self._verification_error
         try:
@@ -230,9 +222,7 @@ def reason_of(error: ssl.SSLError) -> str:
 
 
 def _state(files: TlsFiles) -> list[tuple[int, int, int]]:
-    """Return the inode, mtime and size of each PEM file, to detect changes. Raise TlsError if a
-    file is missing or inaccessible.
-    """
+    """Return the inode, mtime and size of each file, to detect changes. Raise TlsError."""
     state = []
     for path in files.paths():
         try:

@@ -15,7 +15,7 @@ or was revoked, but still has keys to delete. The ``private`` flag marks a lease
 for a single key with a TTL. ``owner`` is the numeric id of the lease's user. ``remaining`` is the
 time until the lease expires in milliseconds, or 0 for its full TTL. Only archives use it.
 
-The file starts with one HEADER block (a ``BackupHeader``). Each Raft group then has one GROUP block
+The file starts with one HEADER block (a ``BackupHeader``). Each group then has one GROUP block
 (a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks. A LEASES or ITEMS
 block holds ``count`` records. Within a group, leases are sorted by ID and items by key. One TRAILER
 block (a ``BackupTrailer``) ends the file with the totals. Format 1 had no leases.
@@ -70,11 +70,7 @@ LEASE = struct.Struct(">qq??")
 # Adding the owner did not require a new FORMAT. Older clients copy lease records without parsing
 # them, and older servers reject the file because they do not support its feature level.
 OWNED_LEASE = struct.Struct(">qq??Q")
-"""The binary layout of a lease in a backup: id, TTL, two flags and the id of the owning user.
-
-Clusters use this layout from feature level 5 on (the feature level is the version of a cluster's
-data formats).
-"""
+"""``LEASE`` and the number of the owning user. Clusters use this layout from feature level 5 on."""
 
 TIMED_LEASE = struct.Struct(">qq??Qq")
 """``OWNED_LEASE`` and the remaining time. Archives use this layout from feature level 8 on."""
@@ -151,19 +147,14 @@ class BackupLease(NamedTuple):
     is_ending: bool
     is_private: bool
     owner: int | None = None
-    """The numeric id of the user who owns the lease, or 0 if no user does. None if the cluster did
-    not record lease owners yet (before feature level 5).
-    """
+    """The number of the owning user, or 0 for none. None before feature level 5."""
     remaining_ms: int | None = None
     """If this is None or 0, a restore gives the lease its full TTL."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeasesBlock:
-    """A block of a backup file that holds encoded leases of one Raft group.
-
-    The preceding GROUP block names the group. `offset` is the position of `payload` in the file.
-    """
+    """Encoded leases of the preceding group. `offset` is the position of `payload` in the file."""
 
     name: str
     offset: int
@@ -171,9 +162,7 @@ class LeasesBlock:
     payload: bytes
 
     def leases(self) -> list[BackupLease]:
-        """Return the leases of this backup block in ID order. Raise CorruptBackup if the block is
-        malformed.
-        """
+        """Return the leases in ID order. Raise CorruptBackup if the block is malformed."""
         for layout in (LEASE, OWNED_LEASE, TIMED_LEASE):
             if len(self.payload) == self.count * layout.size:
                 return [BackupLease(*fields) for fields in layout.iter_unpack(self.payload)]
@@ -186,10 +175,7 @@ class LeasesBlock:
 
 @dataclass(frozen=True, slots=True)
 class ItemsBlock:
-    """A block of a backup file that holds encoded key-value items of one Raft group.
-
-    The preceding GROUP block names the group. `offset` is the position of `payload` in the file.
-    """
+    """Encoded items of the preceding group. `offset` is the position of `payload` in the file."""
 
     name: str
     offset: int
@@ -197,10 +183,9 @@ class ItemsBlock:
     payload: bytes
 
     def items(self) -> Iterator[BackupItem]:
-        """Yield the key-value items of this backup block in key order. Raise CorruptBackup if the
-        block is malformed.
-        """
-        payload, offset = self.payload, 0
+        """Yield the items in key order. Raise CorruptBackup if the block is malformed."""
+        payload = self.payload
+        offset = 0
         for _ in range(self.count):
             if offset + ITEM_HEAD.size > len(payload):
                 raise CorruptBackup(
@@ -411,34 +396,25 @@ class BackupWriter(BlockWriter):
         self._counts: list[BackupCount] = []
 
     def begin(self, header: BackupHeader) -> None:
-        """Write the file's magic bytes, format version and `header`. Call this first, and only
-        once.
-        """
+        """Write the preamble and `header`. Call this first, and only once."""
         self._preamble(MAGIC, FORMAT)
         self._block(BlockKind.HEADER, 0, _encoded(header))
 
     def group(self, group: BackupGroup) -> None:
-        """Start the section of the backup file for one Raft group. The leases and items that are
-        written next belong to that group.
-        """
+        """Start the section of `group`, to which the following leases and items belong."""
         assert self.size_bytes, "the header comes first"
         self._counts.append(BackupCount(group=group.group))
         self._block(BlockKind.GROUP, 0, _encoded(group))
 
     def leases(self, count: int, payload: bytes) -> None:
-        """Append a block of leases to the backup file. `payload` holds `count` encoded leases of
-        the Raft group that is being written. Successive calls must supply the leases in ID order.
-        """
+        """Append `count` encoded leases. Successive calls must supply them in ID order."""
         assert self._counts, "leases belong to a group"
         assert not self._counts[-1].items, "leases come before items"
         self._counts[-1].leases += count
         self._block(BlockKind.LEASES, count, payload)
 
     def items(self, count: int, payload: bytes) -> None:
-        """Append a block of key-value items to the backup file. `payload` holds `count` encoded
-        items of the Raft group that is being written. Successive calls must supply the items in key
-        order.
-        """
+        """Append `count` encoded items. Successive calls must supply them in key order."""
         assert self._counts, "items belong to a group"
         counts = self._counts[-1]
         counts.items += count
@@ -446,7 +422,7 @@ class BackupWriter(BlockWriter):
         self._block(BlockKind.ITEMS, count, payload)
 
     def finish(self) -> bytes:
-        """Write the backup's last block (the trailer); return the whole file's checksum."""
+        """Write the trailer, and return the whole file's checksum."""
         self._block(BlockKind.TRAILER, 0, _encoded(BackupTrailer(counts=self._counts)))
         return self._digest
 
@@ -460,8 +436,8 @@ class BackupReader(BlockReader):
     def __init__(self, file: BinaryIO, name: str) -> None:
         size_bytes = None
         self.stated_checksum = b""
-        """The checksum at the end of the file. It is verified, and for a pipe only known, once
-        ``blocks`` is exhausted.
+        """The checksum at the end of the file. It is verified once ``blocks`` is exhausted, and for
+        a pipe it is empty until then.
         """
         if file.seekable():
             size_bytes = file.seek(0, 2)
@@ -476,15 +452,11 @@ class BackupReader(BlockReader):
 
     @property
     def counts(self) -> tuple[BackupCount, ...]:
-        """The item and byte counts of the backup data read so far, with one entry per Raft
-        group.
-        """
+        """The counts of each group that has been read so far."""
         return tuple(self._counts)
 
     def blocks(self) -> Iterator[BackupGroup | LeasesBlock | ItemsBlock]:
-        """Yield the data blocks of the backup file in order: for each Raft group, its description,
-        its leases and its key-value items. Finally, verify the trailer at the end of the file.
-        """
+        """Yield each group, its leases and its items in order. Finally, verify the trailer."""
         while True:
             start = self._offset
             kind, count, payload = self._read_block()
@@ -573,8 +545,11 @@ class BackupReader(BlockReader):
 
 def _trailer_end(file: BinaryIO, size_bytes: int) -> int:
     """Return the position after the trailer of a seekable `file`, without verifying the file."""
+    # Only a file from etcd's Snapshot call continues after the trailer, and it has such a size.
+    if size_bytes % ETCD_ALIGNMENT != SHA256_BYTES:
+        return size_bytes
     offset: int = PREAMBLE.size
-    while size_bytes % ETCD_ALIGNMENT == SHA256_BYTES and offset + BLOCK_HEAD.size < size_bytes:
+    while offset + BLOCK_HEAD.size < size_bytes:
         file.seek(offset)
         kind, _, length = BLOCK_HEAD.unpack(file.read(BLOCK_HEAD.size))
         offset += BLOCK_HEAD.size + length + DIGEST_BYTES
@@ -596,7 +571,7 @@ class BackupContents:
 
     @property
     def items(self) -> int:
-        """The total number of key-value items in the backup, over all Raft groups."""
+        """The number of items in all groups."""
         return sum(count.items for _, count in self.groups)
 
 

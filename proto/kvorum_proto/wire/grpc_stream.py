@@ -60,16 +60,12 @@ class GrpcStream:
 
     def __init__(self, channel: grpc.aio.Channel, call: Call, names: Names) -> None:
         self.names = names
-        """The names in the peer's certificate. Set only if the caller accepted the certificate of
-        any node, instead of requiring a specific server name.
-        """
+        """The names in the peer's certificate. Set only if the server name was ANY_NODE."""
         self._channel = channel
         self._call = call
 
     async def read(self) -> bytes | None:
-        """Return the next frame, or None after a clean end. Raise StreamBroken if the RPC
-        failed.
-        """
+        """Return the next frame, or None after a clean end. Raise StreamBroken on failure."""
         try:
             frame = await self._call.read()
         except (grpc.RpcError, asyncio.InvalidStateError):
@@ -90,15 +86,14 @@ class GrpcStream:
     async def _reason(self) -> StreamBroken:
         if not self._call.done():
             return StreamBroken("the stream is closed")
-        code, details = await self._call.code(), await self._call.details()
+        code = await self._call.code()
+        details = await self._call.details()
         if code in CONNECTION_LOST_STATUSES and TOKEN_EXPIRED not in str(details):
             return StreamBroken("connection closed")
         return StreamBroken(str(details or code.name.lower()), code.name)
 
     async def leave(self, status: str = "", reason: str = "") -> None:
-        """Close this gRPC stream gracefully: half-close it, wait briefly for the peer to finish,
-        and then close the connection.
-        """
+        """Half-close the stream, wait briefly for the peer to finish, and close the connection."""
         with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError, TimeoutError):
             async with asyncio.timeout(LEAVE_SECONDS_MAX):
                 await self._call.done_writing()
@@ -139,11 +134,7 @@ async def dial(
 async def _open(
     address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
 ) -> tuple[grpc.aio.Channel, Names]:
-    """Open a gRPC channel to `address`, and return (channel, names in the server's certificate).
-
-    The names are read only if `server_name` is ANY_NODE, which makes TLS accept the certificate of
-    any node of the cluster. Otherwise they are empty.
-    """
+    """Return a channel to `address`, and the server's names if `server_name` is ANY_NODE."""
     names = Names()
     if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name
         names = await names_at(address, tls, server_name)

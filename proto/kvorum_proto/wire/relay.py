@@ -9,7 +9,8 @@ The member accepts with an empty frame. Both streams then carry the frames of th
 
 from kvorum_proto.levels import RELAY_LEVEL
 
-RELAY, PEER_RELAY = "Cluster/Relay", "Peer/Relay"
+RELAY = "Cluster/Relay"
+PEER_RELAY = "Peer/Relay"
 ACCEPTED = b""
 STREAM_METHODS = ("KV/Session", "KV/Watch")
 RELAYED_METHODS = (

@@ -46,9 +46,7 @@ RECEIVE_BYTES = 96 << 10
 UNREAD_BYTES_MAX = 1 << 20
 UNSENT_BYTES_MAX = 1 << 20
 LEAVE_SECONDS_MAX = 1.0
-"""How long a graceful close waits for the peer to disconnect, in seconds. The wait gives the peer
-time to receive the last data.
-"""
+"""How long a graceful close waits for the peer to receive the last data and disconnect."""
 
 ANSWER = b"kvorum/1\n"
 OPENING = b"kvorum/1 %s\n"
@@ -65,15 +63,13 @@ ROUND_TRIP = struct.Struct("=68xI")
 
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
 """TCP keepalive settings: idle seconds (TCP_KEEPALIVE on macOS), probe interval and probe count."""
-UNACKNOWLEDGED_MS_MAX, SLOW_READER_MS_MAX = 4_000, 60_000
-"""The values of the socket option TCP_USER_TIMEOUT: how many milliseconds sent data may remain
-unacknowledged before the connection is dropped.
-
-A node uses the longer timeout for incoming connections from clients, because a client may read
-slowly or pause. All other sockets use the shorter timeout.
+UNACKNOWLEDGED_MS_MAX = 4_000
+"""How long sent data may remain unacknowledged before the connection is dropped (TCP_USER_TIMEOUT).
 
 On Linux, the timeout also applies to unanswered TCP keepalive probes, and overrides TCP_KEEPCNT.
 """
+SLOW_READER_MS_MAX = 60_000
+"""The same timeout for a node's connections from clients, which may read slowly or pause."""
 
 
 class StreamBroken(Exception):
@@ -123,8 +119,7 @@ class Stream(asyncio.Protocol):
         self._callback: Callable[[bytes], None] | None = None
         """The callback for incoming frames. If None, they are queued for ``read``."""
         self._failure: BaseException | None = None
-        """The exception raised by the callback for incoming frames, if any. ``read`` re-raises it.
-        """
+        """An exception from the callback, which ``read`` raises."""
         self._writer: asyncio.Future[None] | None = None
         self.is_full = False
         """Whether the write buffer is above its limit."""
@@ -175,9 +170,7 @@ class Stream(asyncio.Protocol):
         return self._pop_frame()
 
     def _pop_frame(self) -> bytes:
-        """Remove and return the oldest received frame. If reading from the socket was paused,
-        resume it once the unread data has dropped to half of its limit.
-        """
+        """Remove and return the oldest received frame."""
         frame = self._frames.popleft()
         self._unread_bytes -= len(frame)
         if self._is_paused and self._unread_bytes <= UNREAD_BYTES_MAX // 2:
@@ -213,18 +206,13 @@ class Stream(asyncio.Protocol):
             await self._writer
 
     def post(self, frame: bytes) -> None:
-        """Send the message `frame` without waiting, even if the send buffer is full. The caller
-        should check ``is_full`` to avoid unbounded buffering. Raise StreamBroken if the stream is
-        closed.
-        """
+        """Like ``write``, but without waiting. Check ``is_full`` to avoid unbounded buffering."""
         if self.lost.done() or self._is_over:
             raise StreamBroken(*(self._broken or ("the stream is closed", "")))
         self._transport.write(HEAD.pack(len(frame)) + frame)
 
     def end(self, status: str = "", reason: str = "") -> None:
-        """Notify the peer that this side will send no more frames. After an error, `status` is the
-        error code and `reason` is the error message. Idempotent.
-        """
+        """Send the end marker, with a gRPC `status` and a `reason` after an error. Idempotent."""
         if self._is_over or self.lost.done():
             return
         self._is_over = True
@@ -232,9 +220,7 @@ class Stream(asyncio.Protocol):
         self._transport.write(HEAD.pack(END | len(text)) + text)
 
     async def leave(self, status: str = "", reason: str = "") -> None:
-        """Close this stream gracefully: notify the peer that no more frames follow, wait briefly
-        for it to disconnect, and then close the connection.
-        """
+        """End the stream, wait briefly for the peer to disconnect, and close the connection."""
         self.end(status, reason)
         self._is_discarding = True
         if not self._transport.is_closing():
@@ -307,9 +293,7 @@ class Stream(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _discard_received(self) -> None:
-        """Discard the received frames without delivering them. Still parse their headers, to notice
-        when the peer ends the stream.
-        """
+        """Discard received frames, but parse their headers to notice the end of the stream."""
         received = self._received
         while True:
             passed = min(self._discard_bytes, len(received))
@@ -332,10 +316,9 @@ class Stream(asyncio.Protocol):
             self._transport.close()
 
     def _consume_preamble(self) -> bool:
-        """Remove the server's fixed greeting (the preamble) from the receive buffer. Return whether
-        the whole greeting has arrived. Abort the connection if the server sent something else.
-        """
-        preamble, received = self._preamble, self._received
+        """Consume the preamble, and return whether all of it has arrived. Abort if it is wrong."""
+        preamble = self._preamble
+        received = self._received
         if received.startswith(TLS_RECORDS):
             self._break(TLS_REQUIRED)
         elif not preamble.startswith(received[: len(preamble)]):
@@ -352,22 +335,20 @@ class Stream(asyncio.Protocol):
             self._broken = reason, status
 
     def _reject(self, reason: str) -> None:
-        """Fail the stream because the peer sent an oversized frame, and discard all further input.
-        `reason` is the error message for both the peer and the local `read` call.
-        """
-        self._broken = self._broken or (reason, "")
+        """Fail the stream with `reason` on both sides, and discard all further input."""
+        if self._broken is None:
+            self._broken = reason, ""
         self.end("RESOURCE_EXHAUSTED", reason)
         self._is_discarding = True
         _wake(self._reader)
 
     def _break(self, reason: str) -> None:
-        self._broken = self._broken or (reason, "")
+        if self._broken is None:
+            self._broken = reason, ""
         self._transport.abort()
 
     def pause_writing(self) -> None:
-        """Mark the send buffer as full, so that `write` waits. asyncio calls this method when the
-        buffer exceeds its high-water mark.
-        """
+        """Make `write` wait, because the send buffer is full."""
         self.is_full = True
 
     def resume_writing(self) -> None:
@@ -378,8 +359,11 @@ class Stream(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """Record why the connection closed, and wake all waiters."""
         if self._broken is None and not self._has_ended:
-            reason = "connection reset" if error else "connection closed"
-            self._broken = reason_of(error) if isinstance(error, ssl.SSLError) else reason, ""
+            if isinstance(error, ssl.SSLError):
+                reason = reason_of(error)
+            else:
+                reason = "connection reset" if error else "connection closed"
+            self._broken = reason, ""
         self.is_full = False
         _wake(self._reader)
         _wake(self._writer)
@@ -449,9 +433,7 @@ async def dial(
 
 
 async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
-    """Return the node name or user name in the verified TLS certificate of the server at `address`.
-    Raise StreamBroken if the connection or the verification fails.
-    """
+    """Return the names in the verified certificate of `address`. Raise StreamBroken."""
     transport, _ = await _connect(address, asyncio.Protocol, tls, server_name)
     names = names_in(transport.get_extra_info("peercert"))
     transport.abort()
@@ -498,16 +480,19 @@ async def _connect(
     security: dict[str, Any] = {}
     if tls is not None:
         is_any = server_name == ANY_NODE
+        has_name = bool(server_name) and not is_any
         security = {
             "ssl": tls.client_of_any_host() if is_any else tls.client(),
-            "server_hostname": host if is_any else server_name or host,
+            "server_hostname": server_name if has_name else host,
             "ssl_shutdown_timeout": LEAVE_SECONDS_MAX,
         }
     try:
         transport, protocol = await _reach(host, int(port), make, security, on_connect)
     except OSError as error:
         clause = _clause(error)
-        raise (TlsNotSupported if clause == TLS_NOT_SUPPORTED else StreamBroken)(clause) from None
+        if clause == TLS_NOT_SUPPORTED:
+            raise TlsNotSupported(clause) from None
+        raise StreamBroken(clause) from None
     if server_name == ANY_NODE and not names_in(transport.get_extra_info("peercert")).node:
         transport.abort()
         raise StreamBroken(
@@ -530,6 +515,7 @@ async def _reach(
         if not is_literal(host):
             found = await getaddrinfo(host, port, socket.SOCK_STREAM)
         elif security:
+            # This does not block, because `host` is an IP address.
             found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         else:
             return await loop.create_connection(make, host, port)

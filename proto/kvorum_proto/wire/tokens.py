@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 
 TOKENS = 1 << 64
-"""The number of possible tokens. A token is the 64-bit hash that assigns a key to a partition."""
+"""The number of possible tokens."""
 
 
 def tag_of(key: bytes) -> bytes:
@@ -32,9 +32,7 @@ def tag_of(key: bytes) -> bytes:
 
 
 def token_of(key: bytes) -> int:
-    """Return the 64-bit hash (token) that assigns `key` to a partition.
-
-    It is the BLAKE2b hash of `tag_of(key)`, as a big-endian integer.
+    """Return the BLAKE2b hash of `tag_of(key)`, as a big-endian 64-bit integer.
 
     >>> hex(token_of(b"greeting"))
     '0xd8041d017525074d'
@@ -51,9 +49,8 @@ class TokenRange:
 
     @classmethod
     def of_partition(cls, number: int, partitions: int) -> "TokenRange":
-        """Return the range of key hashes that one partition owns.
+        """Return the range of the zero-based partition `number` of `partitions`.
 
-        `number` is the zero-based index of the partition, and `partitions` is the partition count.
         All ranges have equal size, except that the last one also gets the remainder.
 
         >>> [TokenRange.of_partition(number, 3).first >> 60 for number in range(3)]
@@ -65,7 +62,7 @@ class TokenRange:
         return cls(number * width, last)
 
     def holds(self, key: bytes) -> bool:
-        """Return whether the hash of `key` is in this range of hashes."""
+        """Return whether the token of `key` is in this range."""
         return self.first <= token_of(key) <= self.last
 
 

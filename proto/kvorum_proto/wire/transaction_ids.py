@@ -1,22 +1,16 @@
-"""Helpers and constants for transactions that clients and nodes share.
-
-The helpers format a transaction's id as a string and derive the transaction's ticket. A ticket
-identifies a transaction in the queue of requests that wait for locked keys.
-"""
+"""The ids and tickets of transactions, for clients and nodes."""
 
 from kvorum_proto.command_pb2 import TransactionId
 
 RESERVATION_MS_MAX = 10_000
-"""The maximum duration of a reservation, in milliseconds. A reservation is a temporary claim on
-keys that makes other requests wait, so that a transaction that keeps conflicting can commit.
-"""
+"""The maximum duration of a reservation."""
 
 NUMBER_BYTES = 16
 TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the ticket of a transaction, which is the first `TICKET_BYTES` bytes of its `number`.
+    """Return the ticket of the transaction `number`.
 
     A ticket identifies the transaction's entry in a node's lock queue. A retry has a new number,
     but can reuse the ticket to keep its position in that queue.
