@@ -29,6 +29,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_proto.wire.transaction_ids import text_of
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
@@ -252,7 +253,7 @@ def _torn_transactions(
     for group, transactions in found.items():
         for info in transactions:
             identity = info.transaction
-            name = f"{identity.number.hex()}-{identity.primary}-{identity.not_after}"
+            name = text_of(identity)
             if info.outcome == PENDING and identity.primary in lost:
                 yield (
                     f"transaction {name}: its outcome was lost with group {identity.primary}; its "

@@ -28,7 +28,7 @@ from kvorum_proto.wire.backup_file import (
     omission_note,
 )
 from kvorum_server.cluster_limits import node_problem, raise_problem, with_raised
-from kvorum_server.config import MIB, Config, ConfigError
+from kvorum_server.config import Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.initial_cluster import InitialCluster
 from kvorum_server.kv.versions.group_view import COUNTER_MAX, REVISION_BUMP_DEFAULT
@@ -54,9 +54,6 @@ from kvorum_server.types import GroupId, HardState, SnapshotMeta
 REVISION_BUMP_MAX = 1 << 48
 PARTITIONS_MAX = 1 << 16
 STAGING_SUFFIX = ".restoring"
-FLUSH_BYTES = 64 * MIB
-"""The amount of row data to buffer in memory between flushes."""
-PROGRESS_BYTES = 4 * MIB
 CLUSTER_ID_BYTES = 16
 IDENTITY_BYTES = 8
 
