@@ -34,7 +34,7 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
-from kvorum_server.offline.replay import catalog_of, partition_of
+from kvorum_server.offline.replay import replayed_catalog, replayed_partition
 from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import state_of, verify
@@ -165,7 +165,7 @@ def _inspect_survivor(
             "this node has no copy of the cluster's membership data, so the cluster cannot be "
             "recovered from it; choose another surviving node"
         )
-    machine = catalog_of(engine, old, held[CATALOG_GROUP])
+    machine = replayed_catalog(engine, old, held[CATALOG_GROUP])
     members = machine.roster.members
     level = machine.level
     survivor = members.pop(check.reading.state.identity, None)
@@ -179,7 +179,7 @@ def _inspect_survivor(
         [*engine.spaces(), *(replica.space for replica in check.replicas.values())]
     )
     partitions = {
-        group: partition_of(engine, old, replica)
+        group: replayed_partition(engine, old, replica)
         for group, replica in held.items()
         if group != CATALOG_GROUP
     }

@@ -15,12 +15,16 @@ from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.types import CATALOG_GROUP, EntryKind
 
 
-def catalog_of(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica) -> CatalogMachine:
+def replayed_catalog(
+    engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica
+) -> CatalogMachine:
     """Return the catalog after all entries of `replica`, including the uncommitted ones."""
     return _catalog(Overlay(engine), bootstrap, replica)
 
 
-def partition_of(engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica) -> KvMachine:
+def replayed_partition(
+    engine: Engine, bootstrap: Bootstrap, replica: RecoveredReplica
+) -> KvMachine:
     """Return a partition after all entries of `replica`, including the uncommitted ones."""
     return _partition(Overlay(engine), bootstrap, replica)
 

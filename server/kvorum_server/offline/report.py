@@ -50,7 +50,7 @@ class Findings:
 
 
 @dataclass(slots=True)
-class GroupReport:
+class ReplicaReport:
     """The part of the ``verify`` report that describes one replica.
 
     ``applied`` is None if the state could not be read. ``rows`` has the row count of each table.
@@ -87,7 +87,7 @@ class DirectoryReport:
     writes: int = 0
     entries: int = 0
     records: dict[str, int] = field(default_factory=dict)
-    groups: list[GroupReport] = field(default_factory=list)
+    groups: list[ReplicaReport] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     findings: Findings = field(default_factory=Findings)
 
@@ -141,7 +141,7 @@ class DirectoryReport:
         return "\n".join([*lines, "", REMEDY, f"damaged: {self.findings.count} findings"])
 
 
-def _table(groups: Sequence[GroupReport]) -> list[str]:
+def _table(groups: Sequence[ReplicaReport]) -> list[str]:
     head = ("GROUP", "REPLICA", "TERM", "VOTE", "COMMIT", "APPLIED", "LOG", "MEMBERS", "ROWS")
     rows = [
         (
@@ -161,16 +161,16 @@ def _table(groups: Sequence[GroupReport]) -> list[str]:
     return [_aligned(row, widths) for row in (head, *rows)]
 
 
-def _applied(group: GroupReport) -> str:
+def _applied(group: ReplicaReport) -> str:
     if group.state_lost:
         return "lost"
     return "?" if group.applied is None else str(group.applied)
 
 
-def _members(group: GroupReport) -> str:
+def _members(group: ReplicaReport) -> str:
     """Format the voters and learners of a group.
 
-    >>> _members(GroupReport(1, 1, 1, 1, 0, 0, 0, 0, 1, 0, [1, 4], [1, 2], [5], [], False))
+    >>> _members(ReplicaReport(1, 1, 1, 1, 0, 0, 0, 0, 1, 0, [1, 4], [1, 2], [5], [], False))
     '1 4, outgoing 1 2, learners 5'
     """
     parts = [" ".join(map(str, group.voters))]

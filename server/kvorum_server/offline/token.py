@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.tokens import RESCUE, make_token
 from kvorum_server.offline import ToolError, ToolOptions, path_of
-from kvorum_server.offline.replay import catalog_of
+from kvorum_server.offline.replay import replayed_catalog
 from kvorum_server.offline.stopped_node import stopped_node
 from kvorum_server.offline.verify import state_of
 from kvorum_server.types import CATALOG_GROUP
@@ -37,7 +37,7 @@ def main(arguments: Sequence[str]) -> int:
                 "this node has no copy of the cluster's users and token signing key; run the "
                 "command on another node"
             )
-        catalog = catalog_of(engine, Bootstrap.FromString(encoded), replica)
+        catalog = replayed_catalog(engine, Bootstrap.FromString(encoded), replica)
     accounts = catalog.accounts
     if not accounts.enabled:
         raise ToolError("auth is not enabled in this cluster: no token is needed")

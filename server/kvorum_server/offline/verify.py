@@ -20,7 +20,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.offline import ToolOptions, path_of
 from kvorum_server.offline.log_check import LogCheck, newest_configuration
-from kvorum_server.offline.report import DirectoryReport, Findings, GroupReport
+from kvorum_server.offline.report import DirectoryReport, Findings, ReplicaReport
 from kvorum_server.offline.row_check import RowCheck
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import (
@@ -184,10 +184,10 @@ def _check_log(disk: ReadOnlyDisk, report: DirectoryReport, progress: Progress) 
     return check
 
 
-def _group_report(replica: RecoveredReplica) -> GroupReport:
+def _group_report(replica: RecoveredReplica) -> ReplicaReport:
     configuration = newest_configuration(replica)
     start = replica.log_start[0]
-    return GroupReport(
+    return ReplicaReport(
         group=replica.group,
         replica=replica.replica,
         space=replica.space,

@@ -21,7 +21,7 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import last_entry
 from kvorum_server.offline.new_cluster import force_new_cluster
-from kvorum_server.offline.replay import partition_of, rows_at
+from kvorum_server.offline.replay import replayed_partition, rows_at
 from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import verify
@@ -252,7 +252,7 @@ def test_salvage_of_an_intact_state_keeps_its_revision_and_leaves_no_file(single
     with stopped_node(node.data) as (_, check):
         bootstrap = Bootstrap.FromString(check.reading.state.bootstrap)
         with salvaged(node.data, check, bootstrap, []) as salvage:
-            partition = partition_of(salvage.engine, bootstrap, check.replicas[1])
+            partition = replayed_partition(salvage.engine, bootstrap, check.replicas[1])
             assert (salvage.losses, partition.status().revision > len(KEYS)) == ([], True)
     assert set(node.data.rglob("*")) == before
 
