@@ -444,7 +444,7 @@ class RowCheck:
         last_revision, chunk = EVENT_KEY.unpack(rest)
         if last_revision > meta.revision:
             raise InvalidRow(
-                "the database is corrupt: a Raft group has stored change events up to revision "
+                "the database is corrupt: a group has stored change events up to revision "
                 f"{last_revision}, but the group is only at revision {meta.revision}"
             )
         if last_revision <= meta.compacted_revision:

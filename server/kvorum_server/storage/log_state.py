@@ -79,7 +79,7 @@ class ReplicaState:
             space, term, vote, commit, *rest = _REPLICA_STATE.unpack_from(body)
         except struct.error as error:
             raise CorruptRecord(
-                f"the write-ahead log record with the Raft state of replica {replica} is "
+                f"the write-ahead log record with the metadata of replica {replica} is "
                 f"malformed: {error}"
             ) from error
         index, start_term, stamp, checkpoint, last = rest

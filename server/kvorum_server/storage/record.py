@@ -445,7 +445,7 @@ def decode_configuration(encoded: bytes) -> Configuration:
         return Configuration.decode(encoded)
     except DecodeError as error:
         raise CorruptRecord(
-            "a write-ahead log record contains a malformed group configuration (the list of Raft "
+            "a write-ahead log record contains a malformed group configuration (the list of "
             f"voters and learners): {error}"
         ) from error
 
@@ -454,7 +454,7 @@ def _decode_applied(body: bytes) -> tuple[tuple[GroupId, int], ...]:
     (count,) = _COUNT.unpack_from(body)
     if len(body) != _COUNT.size + count * _APPLIED.size:
         raise CorruptRecord(
-            f"a checkpoint record in the write-ahead log is corrupt: it lists {count} Raft groups, "
+            f"a checkpoint record in the write-ahead log is corrupt: it lists {count} groups, "
             f"which requires {_COUNT.size + count * _APPLIED.size} bytes, but has {len(body)} bytes"
         )
     return tuple(_APPLIED.iter_unpack(body[_COUNT.size :]))

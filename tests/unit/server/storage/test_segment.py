@@ -119,7 +119,7 @@ def test_segment_start_state_round_trips() -> None:
         (FRAMES, "valid segment start record"),
         ([start_frames(0, STATE)[0]], "lacks the id of the node"),
         ([start_frames(0, STATE)[0], FRAMES[1]], "unexpected HardStateChanged"),
-        ([start_frames(0, STATE)[0], (12, 1, 1, b"short")], "Raft state of replica 1"),
+        ([start_frames(0, STATE)[0], (12, 1, 1, b"short")], "metadata of replica 1"),
         ([start_frames(0, STATE)[0], SKIPPED], "unexpected EntrySkipped"),
     ],
 )
