@@ -643,7 +643,10 @@ class RowCheck:
         start = self._event_prefix + EVENT_KEY.pack(mod_revision(reference), 0)
         rows = self._engine.scan(start, table_end(self._space, Table.EVENT))
         # The event rows of one entry differ only in the last two bytes of the key, the chunk.
-        _, entry_rows = next(groupby(rows, lambda row: row[0][:-2]), (b"", iter(())))
+        first_entry = next(groupby(rows, lambda row: row[0][:-2]), None)
+        if first_entry is None:
+            return False
+        _, entry_rows = first_entry
         wanted = (unescape(escaped), reference)
         return any(event[1:] == wanted for _, row in entry_rows for _, event in _events(row))
 
