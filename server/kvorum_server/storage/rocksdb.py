@@ -401,9 +401,9 @@ class RocksEngine:
             was_compacting = self._manual_compaction.cancel()
             try:
                 self._database.close()
-            except Exception as error:
-                # Two errors lose nothing. A cancelled compaction has already flushed the rows,
-                # and held rows that do not fit on the disk are still in the write-ahead log.
+            except Exception as error:  # re-raised, except for two errors that lose nothing
+                # A cancelled compaction has already flushed the rows, and held rows that do not
+                # fit on the disk are still in the write-ahead log.
                 is_flushed = was_compacting and SHUTTING_DOWN in str(error)
                 is_replayable = self._space.is_holding and NO_SPACE in str(error)
                 if not (is_flushed or is_replayable):
