@@ -32,6 +32,7 @@ from kvorum_server.kv.transactions.decisions import FORGET_STEP_MS
 from kvorum_server.kv.transactions.lock_queue import WAIT_MS_MIN
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.transaction_setup import (
+    CONFIG,
     DEADLINE,
     OTHER,
     PRIMARY,
@@ -41,14 +42,6 @@ from tests.unit.server.kv.transaction_setup import (
     prepare,
     puts,
     run_group_requests,
-)
-
-CONFIG = Config(
-    transaction_ms_max=10_000,
-    transaction_outcome_retention_ms=1000,
-    transactions_max=3,
-    range_keys_max=4,
-    lease_ttl_ms_min=10,
 )
 
 

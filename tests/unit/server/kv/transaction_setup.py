@@ -8,10 +8,18 @@ from kvorum_proto.command_pb2 import (
     TransactionId,
     TransactionPart,
 )
+from kvorum_server.config import Config
 from tests.unit.server.kv.kv_harness import Harness
 
 PRIMARY, OTHER = 1, 2
 DEADLINE = 5000
+CONFIG = Config(
+    transaction_ms_max=10_000,
+    transaction_outcome_retention_ms=1000,
+    transactions_max=3,
+    range_keys_max=4,
+    lease_ttl_ms_min=10,
+)
 
 
 def identity(name: str = "t", not_after: int = DEADLINE) -> TransactionId:
