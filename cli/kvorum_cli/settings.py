@@ -43,8 +43,8 @@ from kvorum import (
 from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for
 from kvorum_cli.passwords import STANDARD_INPUT, read_password
 from kvorum_cli.views.output import write_note
+from kvorum_proto.amounts import parse_seconds, size_in_bytes
 from kvorum_proto.net.endpoints import parse_endpoint
-from kvorum_proto.times import parse_seconds
 from kvorum_proto.user_files import expand_home
 
 if TYPE_CHECKING:
@@ -459,6 +459,25 @@ class Number(_IntegerType):
             )
             self.fail(f"{number} must be {bounds}", parameter, context)
         return number
+
+
+class Size(Number):
+    """A click type for a number of bytes, optionally with a unit.
+
+    >>> [Size(0).convert(text, None, None) for text in ("256", "1.5kB", "1Mi")]
+    [256, 1500, 1048576]
+    """
+
+    name = "size"
+
+    def convert(
+        self, value: Any, parameter: click.Parameter | None, context: click.Context | None
+    ) -> int:
+        """Parse the size and check its bounds."""
+        size = size_in_bytes(str(value))
+        if size is not None and size.denominator == 1:
+            value = size.numerator
+        return super().convert(value, parameter, context)
 
 
 class LeaseId(Number):

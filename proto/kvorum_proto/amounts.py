@@ -1,10 +1,36 @@
-"""Parses and formats the values of numeric options, such as ``64MiB`` and ``10min``."""
+"""The grammar of durations and sizes, such as ``1h30m`` and ``512Mi``.
+
+Server options, CLI flags and ages such as ``1w ago`` all use it. They differ only in the unit of a
+plain number. Units ignore case, except that ``M`` is rejected where it could mean months.
+"""
 
 import re
 from collections.abc import Iterable, Mapping
 from fractions import Fraction
 
-_AMOUNT = re.compile(r"(-?[0-9]{1,18}(?:\.[0-9]{1,9}(?= ?[A-Za-z]))?) ?([A-Za-z]*)")
+_MINUTE_MS = 60_000
+_DAY_MS = 86_400_000
+_DURATION_UNITS: Mapping[str, int] = {
+    "ms": 1,
+    **dict.fromkeys(("s", "sec", "second", "seconds"), 1000),
+    **dict.fromkeys(("m", "min", "minute", "minutes"), _MINUTE_MS),
+    **dict.fromkeys(("h", "hour", "hours"), 60 * _MINUTE_MS),
+    **dict.fromkeys(("d", "day", "days"), _DAY_MS),
+    **dict.fromkeys(("w", "week", "weeks"), 7 * _DAY_MS),
+}
+"""The milliseconds in each unit."""
+_SIZE_UNITS: Mapping[str, int] = {
+    "b": 1,
+    **{f"{letter}b": 1000**power for power, letter in enumerate("kmgt", 1)},
+    **{f"{letter}i": 1024**power for power, letter in enumerate("kmgt", 1)},
+    **{f"{letter}ib": 1024**power for power, letter in enumerate("kmgt", 1)},
+}
+"""The bytes in each unit. ``512M`` is missing because Docker and Kubernetes disagree on it."""
+
+_INTEGER = re.compile(r"-?[0-9]{1,18} ?")
+_TERM = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,30})?) *([A-Za-z]+) *")
+_TERMS = re.compile(f"(?:{_TERM.pattern})+")
+
 _SUFFIXES: Mapping[str, Mapping[str, int]] = {
     "bytes": {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10},
     "ms": {"h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1},
@@ -13,12 +39,73 @@ _SUFFIXES: Mapping[str, Mapping[str, int]] = {
     "number": {},
 }
 """The suffixes for output and their factors, largest first."""
-_INPUT_SUFFIXES: Mapping[str, Mapping[str, int]] = {
-    **_SUFFIXES,
-    "bytes": {**_SUFFIXES["bytes"], "GB": 10**9, "MB": 10**6, "kB": 10**3, "B": 1},
-    "ms": {"d": 86_400_000, **_SUFFIXES["ms"], "m": 60_000},
-}
+_EXAMPLES = {"bytes": "64KiB, 512Mi or 1.5GB", "ms": "500ms, 90s, 1h30m or 2d"}
 _SIZES = ("B", "kB", "MB", "GB", "TB")
+
+
+class AmbiguousDuration(ValueError):
+    """The ``m`` in a duration could mean minutes or months."""
+
+
+def duration_ms(text: str, *, is_retention: bool = False) -> Fraction | None:
+    """Return the milliseconds in `text`, or None unless it consists of numbers with units.
+
+    `is_retention` means that months are a plausible length, so that even ``6m`` is ambiguous.
+
+    >>> [int(duration_ms(text)) for text in ("1.5s", "1h30m", "1 week")]
+    [1500, 5400000, 604800000]
+    """
+    if not _TERMS.fullmatch(text):
+        return None
+    terms = _TERM.findall(text)
+    if any(unit.lower() not in _DURATION_UNITS for _, unit in terms):
+        return None
+    factors = [_DURATION_UNITS[unit.lower()] for _, unit in terms]
+    total = Fraction(0)
+    for index, (number, unit) in enumerate(terms):
+        earlier = factors[:index]
+        later = factors[index + 1 :]
+        # Units are written from large to small, so the neighbours show what "m" means.
+        precedes_days = any(factor >= _DAY_MS for factor in later)
+        is_minutes = any(factor > _MINUTE_MS for factor in earlier) or any(
+            factor < _MINUTE_MS for factor in later
+        )
+        is_suspect = unit == "M" or (unit == "m" and is_retention)
+        if (is_suspect and not is_minutes) or (unit in ("m", "M") and precedes_days):
+            raise AmbiguousDuration(
+                f"{number}{unit} could mean minutes or months; give {number}min, or days as in 30d"
+            )
+        total += Fraction(number) * factors[index]
+    return total
+
+
+def size_in_bytes(text: str) -> Fraction | None:
+    """Return the bytes in `text`, or None unless it is a number with a unit.
+
+    >>> [int(size_in_bytes(text)) for text in ("1.5kB", "2Ki", "2 KiB")]
+    [1500, 2048, 2048]
+    """
+    term = _TERM.fullmatch(text)
+    if term is None or term[2].lower() not in _SIZE_UNITS:
+        return None
+    return Fraction(term[1]) * _SIZE_UNITS[term[2].lower()]
+
+
+def parse_seconds(text: str) -> float:
+    """Return a duration in seconds, which is also the default unit, or raise ValueError.
+
+    >>> [parse_seconds(text) for text in ("1.5", "250ms", "1m", "1h30m", "2 days")]
+    [1.5, 0.25, 60.0, 5400.0, 172800.0]
+    """
+    milliseconds = duration_ms(text)
+    if milliseconds is not None:
+        return float(milliseconds / 1000)
+    try:
+        return float(text)
+    except ValueError:
+        raise ValueError(
+            f"{text!r} is not a duration; give seconds, or units as in {_EXAMPLES['ms']}"
+        ) from None
 
 
 def unit_of(name: str) -> str:
@@ -31,9 +118,7 @@ def unit_of(name: str) -> str:
 
 
 def amount_of(name: str, value: int) -> str:
-    """Format `value` for the numeric option `name` in the largest unit that divides it evenly, for
-    example ``64MiB``.
-    """
+    """Format `value` of the option `name` in the largest unit that divides it, as in ``64MiB``."""
     for suffix, factor in _SUFFIXES[unit_of(name)].items():
         if value > 0 and value % factor == 0:
             return f"{value // factor}{suffix}"
@@ -43,16 +128,16 @@ def amount_of(name: str, value: int) -> str:
 def parse_amount(name: str, text: str, minimum: int) -> int:
     """Return `text` in the unit of the option `name`, or raise ValueError."""
     unit = unit_of(name)
-    suffixes = _INPUT_SUFFIXES[unit]
-    # Sizes ignore case. Times do not, because "M" could mean months.
-    fold = str.lower if unit == "bytes" else str
-    factors = {"": 1} | {fold(suffix): factor for suffix, factor in suffixes.items()}
-    amount = _AMOUNT.fullmatch(text)
-    factor = factors.get(fold(amount[2])) if amount else None
-    value = Fraction(amount[1]) * factor if amount and factor else None
+    value = None
+    if _INTEGER.fullmatch(text):
+        value = Fraction(text)
+    elif unit == "bytes":
+        value = size_in_bytes(text)
+    elif unit == "ms":
+        value = duration_ms(text)
     if value is None or value.denominator != 1 or value < minimum:
-        with_suffix = f", optionally with a unit ({', '.join(suffixes)})" if suffixes else ""
-        raise ValueError(f"the option {name} must be an integer of at least {minimum}{with_suffix}")
+        units = f", optionally with a unit as in {_EXAMPLES[unit]}" if unit in _EXAMPLES else ""
+        raise ValueError(f"the option {name} must be an integer of at least {minimum}{units}")
     return int(value)
 
 

@@ -1,20 +1,13 @@
-"""Parses and formats durations and the wall-clock times of revisions."""
+"""Parses and converts the wall-clock times of revisions."""
 
 import re
 import time
 from datetime import UTC, date, datetime, timedelta, timezone
 
+from kvorum_proto.amounts import AmbiguousDuration, duration_ms
+
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MICROSECOND = timedelta(microseconds=1)
-
-_UNITS = {
-    "ms": 0.001,
-    **dict.fromkeys(("s", "sec", "second", "seconds"), 1),
-    **dict.fromkeys(("m", "min", "minute", "minutes"), 60),
-    **dict.fromkeys(("h", "hour", "hours"), 3600),
-    **dict.fromkeys(("d", "day", "days"), 86400),
-}
-_AMOUNT = re.compile(rf"(\d+(?:\.\d+)?) *({'|'.join(_UNITS)})(?![a-z]) *")
 
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _DAYS_AGO = {"today": 0, "yesterday": 1}
@@ -47,22 +40,6 @@ class _ClockChange(ValueError):
     """A local time is skipped or repeated by daylight saving time."""
 
 
-def parse_seconds(text: str) -> float:
-    """Return a duration in seconds, which is also the default unit.
-
-    >>> [parse_seconds(text) for text in ("1.5", "250ms", "1m", "1h30m", "2 days")]
-    [1.5, 0.25, 60.0, 5400.0, 172800.0]
-    """
-    if re.fullmatch(f"(?:{_AMOUNT.pattern})+", text):
-        return sum(float(number) * _UNITS[unit] for number, unit in _AMOUNT.findall(text))
-    try:
-        return float(text)
-    except ValueError:
-        raise ValueError(
-            f"{text!r} is not a duration; give seconds, or units as in 500ms, 90s, 1h30m or 2d"
-        ) from None
-
-
 def parse_time(value: datetime | timedelta | str) -> datetime:
     """Return `value` in the local zone, which is also the default. A `timedelta` is an age.
 
@@ -72,7 +49,7 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
     90
     """
     try:
-        moment = _parse(" ".join(value.lower().split())) if isinstance(value, str) else value
+        moment = _parse(" ".join(value.split())) if isinstance(value, str) else value
         if isinstance(moment, timedelta):
             moment = from_microseconds(time.time_ns() // 1000 - moment // MICROSECOND)
             return RelativeTime.combine(moment.date(), moment.timetz())
@@ -82,7 +59,7 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
             # In a repeated hour, `datetime.now()` sets `fold`.
             return _local_times(moment)[moment.fold]
         return moment.astimezone()
-    except _ClockChange:
+    except (_ClockChange, AmbiguousDuration):
         raise
     except (ValueError, OverflowError, OSError):
         raise ValueError(
@@ -92,8 +69,10 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
 
 
 def _parse(text: str) -> datetime | timedelta:
-    if re.fullmatch(f"(?:{_AMOUNT.pattern})+ago", text):
-        return timedelta(seconds=parse_seconds(text.removesuffix("ago")))
+    # An age keeps its case, which distinguishes "1M" from "1m".
+    if text.lower().endswith("ago") and (age_ms := duration_ms(text[:-3])) is not None:
+        return round(age_ms * 1000) * MICROSECOND
+    text = text.lower()
     if found := re.fullmatch(r"@(\d+)(?:\.(\d+))?", text):
         return from_microseconds(int(found[1] + (found[2] or "").ljust(6, "0")[:6]))
     # ISO 8601 allows 20260301, but that may be a revision.
@@ -108,7 +87,7 @@ def _parse(text: str) -> datetime | timedelta:
     moment = datetime.fromisoformat(f"{day}T{clock}").replace(tzinfo=zone)
     if zone:
         return moment
-    instants = {one for one in _local_times(moment) if name.upper() in ("", one.tzname())}
+    instants = {local for local in _local_times(moment) if name.upper() in ("", local.tzname())}
     if not instants:
         raise ValueError(name)
     first, *others = sorted(instants)
@@ -142,7 +121,8 @@ def _zone(name: str) -> timezone | None:
 def _local_times(naive: datetime) -> list[datetime]:
     """Return the first and the last instant at which the local clock shows `naive`."""
     found = [naive.replace(fold=fold).astimezone() for fold in (0, 1)]
-    if any(one.astimezone(UTC).astimezone().replace(tzinfo=None) != naive for one in found):
+    # A skipped time does not survive the conversion to UTC and back.
+    if any(local.astimezone(UTC).astimezone().replace(tzinfo=None) != naive for local in found):
         raise _ClockChange(
             f"{naive} does not exist in the local zone, because daylight saving time starts; give "
             "another time, or add a zone such as +01:00"

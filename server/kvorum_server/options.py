@@ -368,8 +368,8 @@ def _parser() -> argparse.ArgumentParser:
             Every option is also an environment variable ({variable_of("tick_ms")}=25) and a
             key of the TOML file (tick_ms = 25). Flags override the environment, which
             overrides the file. Defaults are shown in brackets. BYTES accepts the suffixes
-            KiB, MiB and GiB (powers of 1024) and kB, MB and GB (powers of 1000); MS
-            accepts ms, s, min, h and d. Examples: 64MiB, 10min, 7d.
+            KiB to TiB or Ki to Ti (powers of 1024) and kB to TB (powers of 1000); MS
+            accepts ms, s, min, h, d and w. Examples: 64MiB, 512Mi, 1h30m, 7d.
 
             Tools for the data directory of a stopped node (each has its own --help):
               kvorum-server verify   check the directory without changing it

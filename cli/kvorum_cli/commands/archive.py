@@ -26,7 +26,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note
-from kvorum_proto.amounts import human_size
+from kvorum_proto.amounts import AmbiguousDuration, duration_ms, human_size
 from kvorum_proto.command_pb2 import RecordArchive
 from kvorum_proto.user_files import expand_home
 
@@ -39,11 +39,13 @@ def _parse_keep(
     if not value:  # the systemd unit passes an empty value unless KEEP is set
         return None
     seconds = Seconds(KEEP_SECONDS_MAX).convert(value, parameter, context)
+    try:
+        has_unit = duration_ms(value, is_retention=True) is not None
+    except AmbiguousDuration as error:
+        raise click.BadParameter(str(error)) from None
     # Taken as seconds, "--keep 30" would delete a month of backups.
-    if not value.strip()[-1].isalpha():
+    if not has_unit:
         raise click.BadParameter(f"{value} has no unit; give one, as in 30d or 12h")
-    if value.strip().endswith("m") and value.strip()[:-1].strip().isdigit():
-        raise click.BadParameter(f"{value} could mean minutes or months; write 5min or 150d")
     return seconds
 
 

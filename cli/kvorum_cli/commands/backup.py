@@ -52,6 +52,7 @@ from kvorum_cli.views.output import (
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.amounts import human_size
 from kvorum_proto.staged_file import staged_file
+from kvorum_proto.times import RelativeTime
 from kvorum_proto.user_files import STANDARD_STREAM, scratch_near, seekable
 from kvorum_proto.wire.backup_file import (
     FORMAT,
@@ -444,7 +445,7 @@ def _from_archive(
 ) -> Iterator[tuple[Options, str]]:
     """Yield `options` with the state at `to` as its stream, and the exact time."""
     point = None if to is None else Point().convert(to, None, None)
-    if not is_local and "ago" in (to or ""):
+    if not is_local and isinstance(point, RelativeTime):
         raise click.UsageError("--to must be the same time on every machine, so not an age")
     # A bump of the restored revision may stay below the tokens that were issued later.
     if options.revision_min is None and (options.revision_bump or not is_local):

@@ -11,7 +11,7 @@ import sys
 import click
 
 from kvorum_cli.commands.load import Plan, Report, measure
-from kvorum_cli.settings import Command, Number, Seconds, settings
+from kvorum_cli.settings import Command, Number, Seconds, Size, settings
 from kvorum_cli.views.output import write_json, write_line
 
 SECONDS_MAX = 600
@@ -44,11 +44,11 @@ BAR_WIDTH = 24
 )
 @click.option(
     "--value-size",
-    type=Number(0, 1536 << 10),
+    type=Size(0, 1536 << 10),
     default=256,
     show_default=True,
     metavar="BYTES",
-    help="Size of each value.",
+    help="Size of each value, such as 4Ki.",
 )
 @click.option(
     "--keys",

@@ -50,6 +50,7 @@ from kvorum_cli.views.output import (
     write_note,
     write_value,
 )
+from kvorum_proto.amounts import AmbiguousDuration
 from kvorum_proto.times import parse_time
 
 INT64 = Number(-(1 << 63))
@@ -94,6 +95,8 @@ class Point(click.ParamType):  # type: ignore[type-arg]  # generic since click 8
             return REVISION.convert(value, parameter, context)
         try:
             return parse_time(value)
+        except AmbiguousDuration as error:
+            self.fail(str(error), parameter, context)
         except ValueError as error:
             self.fail(f"{error}, or a revision", parameter, context)
 

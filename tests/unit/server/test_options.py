@@ -115,7 +115,7 @@ def test_toml_value_of_wrong_type_is_rejected(literal: str, tmp_path: Path) -> N
 def test_size_suffix_on_duration_is_rejected() -> None:
     assert reason(["--tick-ms", "1MiB"]) == (
         "--tick-ms is '1MiB'; the option tick_ms must be an integer of at least 1, optionally "
-        "with a unit (d, h, min, s, ms, m)"
+        "with a unit as in 500ms, 90s, 1h30m or 2d"
     )
 
 
@@ -140,8 +140,12 @@ def test_suffix_works_in_every_source(name: str, text: str, expected: int, tmp_p
     assert [getattr(config, name) for config in configs] == [expected] * 3
 
 
-@pytest.mark.parametrize("text", ["1M", "1.5ms", "2.0"])
-def test_ambiguous_or_fractional_duration_is_rejected(text: str) -> None:
+def test_duration_that_could_mean_months_is_rejected() -> None:
+    assert "minutes or months" in reason(["--history-age-ms", "1M"])
+
+
+@pytest.mark.parametrize("text", ["1.5ms", "2.0"])
+def test_fractional_duration_is_rejected(text: str) -> None:
     assert "must be an integer" in reason(["--history-age-ms", text])
 
 
