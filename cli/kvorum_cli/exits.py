@@ -10,6 +10,7 @@ import sys
 from enum import IntEnum
 
 from kvorum import (
+    ArchiveError,
     Compacted,
     Conflict,
     DeadlineExceeded,
@@ -23,7 +24,7 @@ from kvorum import (
     Unavailable,
     UnknownOutcome,
 )
-from kvorum._archive.errors import ArchiveError, ArchiveIOError, InvalidArchive
+from kvorum_cli.internals import ArchiveIOError, InvalidArchive
 
 DIED_BY_SIGNAL = 128
 """Added to a signal number to form the exit code, as in a shell."""

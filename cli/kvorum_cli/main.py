@@ -21,7 +21,7 @@ try:
 
     import click
 
-    from kvorum._archive.errors import ArchiveError
+    from kvorum import ArchiveError
     from kvorum_cli.exits import Exit, OutputClosed, Stop, stop_for_archive
     from kvorum_cli.settings import CommandGroup, LazyCommands, show_help_without_subcommand
     from kvorum_cli.views.output import discard, write_note

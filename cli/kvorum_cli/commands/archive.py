@@ -16,13 +16,19 @@ from itertools import pairwise
 import click
 
 from kvorum import AsyncClient, InvalidRequest
-from kvorum._archive.change_feed import ChangeFeed
-from kvorum._archive.follower import Follower, Options
-from kvorum._archive.inspection import Report, inspect_archive
-from kvorum._archive.lookup import open_archives, open_store, time_text
-from kvorum._archive.reporter import reported_location
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.internals.archive import (
+    ChangeFeed,
+    Follower,
+    Options,
+    Report,
+    inspect_archive,
+    open_archives,
+    open_store,
+    reported_location,
+    time_text,
+)
 from kvorum_cli.settings import Command, Seconds, call, settings
 from kvorum_cli.signals import REPEAT_SECONDS, handling_signals
 from kvorum_cli.views.output import write_json, write_line, write_note

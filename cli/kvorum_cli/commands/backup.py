@@ -21,15 +21,14 @@ from typing import Any, BinaryIO
 
 import click
 
-from kvorum._archive.lookup import is_archive
-from kvorum._archive.state import archived_state
-from kvorum._undo.sources import revision_hint
 from kvorum_cli.commands.archive import follow, show_archive, unfollow
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.commands.restore import Options, Restored, check_empty, restore_here, restore_one
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import input_name, open_input, standard_output
+from kvorum_cli.internals import revision_hint
+from kvorum_cli.internals.archive import archived_state, is_archive
 from kvorum_cli.new_file import guarded_write
 from kvorum_cli.settings import (
     Command,

@@ -27,12 +27,11 @@ from kvorum import (
     NodeStatus,
     PeerStatus,
     ReclaimedSpace,
-    Unavailable,
     fault_tolerance_of,
 )
-from kvorum._undo.reach import undo_since
 from kvorum_cli.commands.member import await_change, remaining_to_converge, wait_option
 from kvorum_cli.exits import Exit, Stop, unreachable_hint
+from kvorum_cli.internals import status_at, undo_since
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
@@ -90,76 +89,21 @@ def status(watch: bool) -> None:
 async def query_nodes(
     client: AsyncClient, chosen: Settings, earlier: Sequence[PeerStatus] = ()
 ) -> list[NodeView]:
-    """Query the status of the client's endpoints, and then of every member that they report.
+    """Return a view of each endpoint and member, sorted by name.
 
-    Return one `NodeView` per node. If no endpoint reports any members, query the members in
-    `earlier`, which come from a previous call.
-
-    If a node reports a cluster ID that differs from the first reported ID, it is returned with the
-    error "belongs to another cluster" instead of a status.
+    If no endpoint reports any members, also query the `earlier` members of a previous call.
     """
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)
-
-    async def query_node(endpoint: str) -> NodeStatus | Unavailable:
-        try:
-            return await client.status(endpoint, timeout=timeout)
-        except Unavailable as error:
-            return error
-
-    by_endpoint: dict[str, NodeStatus | Unavailable] = {}
-    names: dict[str, str] = {}
-    wanted = list(await client.endpoints())
-    while wanted:
-        responses = await asyncio.gather(*map(query_node, wanted))
-        by_endpoint.update(zip(wanted, responses, strict=True))
-        known = {
-            response.identity
-            for response in by_endpoint.values()
-            if isinstance(response, NodeStatus)
-        }
-        members = [
-            member
-            for response in responses
-            if isinstance(response, NodeStatus)
-            for member in response.members
-        ] or list(earlier)
-        earlier = ()
-        names.update({member.address: member.name for member in members})
-        wanted = list(
-            dict.fromkeys(
-                member.address
-                for member in members
-                if member.address not in by_endpoint
-                and member.identity not in known
-                and not member.expected
-            )
-        )
-    return _views(by_endpoint, names)
-
-
-def _views(
-    by_endpoint: dict[str, NodeStatus | Unavailable], names: dict[str, str]
-) -> list[NodeView]:
-    """Return the status of each queried node as a `NodeView`, sorted by node name.
-
-    `by_endpoint` maps each queried address to its status or error, and `names` maps it to a node
-    name.
-    """
-    views: dict[int | str, NodeView] = {}
-    statuses = [response for response in by_endpoint.values() if isinstance(response, NodeStatus)]
-    cluster_id = next((status.cluster_id for status in statuses if status.cluster_id), b"")
-    for endpoint, response in by_endpoint.items():
-        if isinstance(response, NodeStatus) and response.cluster_id not in (b"", cluster_id):
-            # Nodes of the old cluster may still be running after a recovery.
-            problem = f"belongs to another cluster, {response.cluster_id.hex()}"
-            views[endpoint] = NodeView(response.name, endpoint, None, problem)
-        elif isinstance(response, NodeStatus):
-            views.setdefault(
-                response.identity, NodeView(response.name, endpoint, response, "", statuses)
-            )
-        else:
-            views[endpoint] = NodeView(names.get(endpoint, ""), endpoint, None, _reason(response))
-    return sorted(views.values(), key=lambda view: (view.name == "", view.name, view.address))
+    found = await client.cluster_status(timeout=timeout)
+    if earlier and not any(node.members for node in found.nodes):
+        addresses = [member.address for member in earlier if not member.expected]
+        found = await status_at(client, [*await client.endpoints(), *addresses], timeout)
+    members = [member for node in found.nodes for member in node.members]
+    names = {member.address: member.name for member in (*earlier, *members)}
+    views = [NodeView(node.name, node.endpoint, node, "", found.nodes) for node in found.nodes]
+    for endpoint, reason in found.unreachable:
+        views.append(NodeView(names.get(endpoint, ""), endpoint, None, _problem(endpoint, reason)))
+    return sorted(views, key=lambda view: (view.name == "", view.name, view.address))
 
 
 def missing_partitions(statuses: Sequence[NodeStatus]) -> list[int]:
@@ -179,9 +123,11 @@ def check_all_partitions_reachable(statuses: Sequence[NodeStatus]) -> None:
         )
 
 
-def _reason(error: Exception) -> str:
-    """Format `error` for a node's row in the status table, without repeating the node's address."""
-    return "unreachable: " + str(error).rpartition("gave no status: ")[2]
+def _problem(endpoint: str, reason: str) -> str:
+    """Remove the address from `reason`, because the table has a column for it."""
+    if reason.startswith(f"{endpoint} "):  # the node responded, but is in another cluster
+        return reason.removeprefix(f"{endpoint} ")
+    return "unreachable: " + reason.rpartition("gave no status: ")[2]
 
 
 def _show(chosen: Settings, views: list[NodeView]) -> None:

@@ -22,10 +22,10 @@ from kvorum import TLS, AsyncClient, Membership
 from kvorum_cli.commands.member import await_change, remaining_to_converge
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.internals import CATALOG_GROUP
 from kvorum_cli.local.cluster import LocalCluster, LocalNode
 from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, call, settings, tls_paths
 from kvorum_cli.views.output import write_json, write_note
-from kvorum_cli.views.table import CATALOG_GROUP
 
 
 @click.command(

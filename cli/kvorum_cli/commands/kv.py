@@ -12,7 +12,6 @@ import os
 import sys
 import warnings
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -23,23 +22,15 @@ from kvorum import (
     Conflict,
     DeleteRange,
     DeleteRangeResult,
-    DiskFull,
     Fence,
-    InvalidRequest,
     Item,
-    Locked,
-    PermissionDenied,
     PutResult,
-    RangeTooLarge,
-    SeveralPartitions,
-    TransactionAborted,
-    Txn,
 )
-from kvorum_cli.commands.txn_across import apply_txn
 from kvorum_cli.commands.undo_hint import UndoHint, range_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import input_name, open_input
+from kvorum_cli.internals import delete_atomically
 from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
     escape,
@@ -56,8 +47,6 @@ from kvorum_proto.times import parse_time
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)
 STANDARD_INPUT = "-"
-TRANSACTION_KEYS_MAX = 1000
-"""The largest range in several partitions that is deleted atomically."""
 VALUE_BYTES_MAX = 2 << 20
 """The maximum size of a key's value that the CLI reads from a file or standard input.
 
@@ -250,42 +239,15 @@ async def _delete_range(
     client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None, hint: UndoHint
 ) -> DeleteRangeResult:
     await hint.prepare(client)
-    done = await _delete_atomically(client, keys, holding, hint)
+    done = await delete_atomically(client, keys, holding)
     if done is None:
         hint.is_inexact = True
         return await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
     if done.revision and isinstance(hint.point, int):
         hint.point = done.revision - 1  # includes the writes since `prepare`
+    elif done.deleted and not done.revision:  # a transaction across partitions
+        await hint.advance_to_delete(client)
     return done
-
-
-async def _delete_atomically(
-    client: AsyncClient, keys: DeleteRange, holding: list[Fence] | None, hint: UndoHint
-) -> DeleteRangeResult | None:
-    """Delete all of `keys`, or delete nothing and return None if that requires batches."""
-    if holding is not None:
-        (result,) = (await apply_txn(client, Txn(then=(keys,)), holding)).results
-        assert isinstance(result, DeleteRangeResult), "a result has the type of its operation"
-        return result
-    start, end, prefix = keys.start, keys.end, keys.prefix
-    try:
-        return await client.delete_range(start=start, end=end, prefix=prefix, atomic=True)
-    except RangeTooLarge:
-        return None
-    except SeveralPartitions:
-        found = client.scan(
-            start, end, prefix=prefix, keys_only=True, limit=TRANSACTION_KEYS_MAX + 1
-        )
-    with suppress(Conflict, DiskFull, InvalidRequest, Locked, PermissionDenied, TransactionAborted):
-        # Read outside of the transaction, so that a busy key causes no conflict.
-        names = [item.key async for item in found]
-        if 0 < len(names) <= TRANSACTION_KEYS_MAX:
-            async with client.transaction() as t:
-                for name in names:
-                    t.delete(name)
-            await hint.advance_to_delete(client)
-            return DeleteRangeResult(0, len(names))
-    return None
 
 
 def _delete_one(key: str, holding: list[Fence] | None) -> None:
@@ -474,19 +436,10 @@ def cas(
     if content is None:
         raise click.UsageError("the new value is missing: give --set or --set-file")
     name = os.fsencode(key)
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", UserWarning)
-        done = call(
-            lambda client: _compare_and_set(
-                client, name, content, expected, ttl, keep_ttl, holding
-            ),
-            quoted_key(key),
-        )
-    if any("keep_ttl" in str(warning.message) for warning in caught):
-        write_note(
-            f"key {quoted_key(key)} had a ttl or lease and now no longer expires; use --keep-ttl "
-            "to keep the expiry, or --no-keep-ttl to remove it without this warning"
-        )
+    done = call(
+        lambda client: _compare_and_set(client, name, content, expected, ttl, keep_ttl, holding),
+        quoted_key(key),
+    )
     _print_revision(done)
 
 
@@ -500,9 +453,10 @@ async def _compare_and_set(
     holding: list[Fence] | None,
 ) -> PutResult:
     try:
-        return await client.compare_and_set(
-            key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl, holding=holding
-        )
+        with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
+            done = await client.compare_and_set(
+                key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl, holding=holding
+            )
     except Conflict as conflict:
         current = conflict.current
         if current is None:
@@ -513,6 +467,13 @@ async def _compare_and_set(
             state = f"has {_shorten(current.value)} at revision {current.mod_revision}"
         line = f"conflict: {quoted_key(key)} {state}; nothing was changed"
         raise Stop(Exit.CONFLICT, line) from None
+    # The only UserWarning of `compare_and_set` reports a removed expiry, in terms of the SDK.
+    if any(warning.category is UserWarning for warning in caught):
+        write_note(
+            f"key {quoted_key(key)} had a ttl or lease and now no longer expires; use --keep-ttl "
+            "to keep the expiry, or --no-keep-ttl to remove it without this warning"
+        )
+    return done
 
 
 @click.command(

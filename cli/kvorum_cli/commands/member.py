@@ -19,6 +19,7 @@ import click
 
 from kvorum import AsyncClient, ClusterStatus, Member, Membership
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.internals import CATALOG_GROUP
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
@@ -30,7 +31,6 @@ from kvorum_cli.settings import (
 )
 from kvorum_cli.views.output import as_typed, write_json, write_line, write_stderr
 from kvorum_cli.views.table import (
-    CATALOG_GROUP,
     MemberView,
     console,
     member_table,

@@ -18,12 +18,12 @@ import click
 from rich.text import Text
 
 from kvorum import AsyncClient, DeadlineExceeded, Job, JobInfo
-from kvorum._recipes.job_repair import JobState
 from kvorum_cli.commands.kv import read_value
 from kvorum_cli.commands.lock import command_argument, environment, ttl_option, wait_children_option
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.held_command import released_after_failure, run_while_held
+from kvorum_cli.internals import JobState
 from kvorum_cli.settings import (
     Command,
     CommandGroup,

@@ -16,12 +16,12 @@ from typing import BinaryIO
 import click
 
 from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
-from kvorum._archive.lookup import is_archive
-from kvorum._undo.sources import revision_hint
 from kvorum_cli.commands.kv import Point
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
+from kvorum_cli.internals import revision_hint
+from kvorum_cli.internals.archive import is_archive
 from kvorum_cli.settings import Command, call, confirm, settings
 from kvorum_cli.views.output import (
     escape,

@@ -31,10 +31,10 @@ from kvorum import (
 )
 from kvorum import TxnResult as Result
 from kvorum_cli.commands.kv import STANDARD_INPUT, item_line, read_file
-from kvorum_cli.commands.txn_across import apply_txn
 from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
+from kvorum_cli.internals import apply_txn
 from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import (
     escape,
@@ -88,8 +88,8 @@ def txn(file: str, holding: list[Fence] | None) -> None:
         put retries 1
       end
 
-    A txn that uses a lease, a ttl or a nested txn must stay within one partition and within the
-    size limits of one request. Other txns may span partitions and be larger.
+    A nested txn requires that all keys are in one partition and fit in one request. Other txns may
+    span partitions and be larger.
     Exits with 3 when the conditions did not hold and 'else' ran.
     """
     name = "standard input" if file == STANDARD_INPUT else file

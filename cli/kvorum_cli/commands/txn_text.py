@@ -129,8 +129,8 @@ class Statement:
             ttl = parse_seconds(text)
         except ValueError as error:
             raise self.error(f"the ttl {error}") from None
-        if not 1 <= ttl < math.inf:
-            raise self.error(f"the ttl is {text}; it must be finite and at least 1 second")
+        if not 0 < ttl < math.inf:
+            raise self.error(f"the ttl is {text}; it must be finite and more than 0")
         return ttl
 
     def end(self) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied
-from kvorum._undo.removed_ttls import records_ttls
+from kvorum_cli.internals import records_ttls
 from kvorum_cli.settings import TLS_VARIABLES, settings
 from kvorum_cli.views.output import as_typed, write_note
 from kvorum_proto.times import MICROSECOND
@@ -34,7 +34,7 @@ class UndoHint:
         # The change may work without read permission, feature level 6 or correct clocks.
         with suppress(InvalidRequest, PermissionDenied):
             self.point = await client.restore_point(prefix=self.prefix)
-        self.restores_ttls = records_ttls(client._caller)
+        self.restores_ttls = records_ttls(client)
 
     async def advance_to_delete(self, client: AsyncClient) -> None:
         """Move a time to just before the first delete, to include the writes since `prepare`."""

@@ -16,6 +16,7 @@ import click
 
 from kvorum import Accounts, AsyncClient, Grant, Identity, Malformed
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.internals import FIRST_KEY, TO_THE_END
 from kvorum_cli.passwords import read_password
 from kvorum_cli.settings import (
     PASSWORD_VARIABLE,
@@ -42,8 +43,6 @@ CAPABILITIES = ("members", "backup", "users", "status")
 ADMIN = "admin"
 """The role with all permissions."""
 NEW_PASSWORD_FILE = "--new-password-file"
-FIRST_KEY = b"\x01"
-TO_THE_END = b"\x00"
 
 
 @click.group(cls=CommandGroup)

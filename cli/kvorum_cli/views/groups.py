@@ -16,7 +16,8 @@ from rich.console import Console
 from rich.table import Table
 
 from kvorum import GroupStatus, NodeStatus
-from kvorum_cli.views.table import CATALOG_GROUP, side_by_side
+from kvorum_cli.internals import CATALOG_GROUP
+from kvorum_cli.views.table import side_by_side
 
 LOG_COLUMNS = (
     "GROUP", "LEADER", ">TERM", ">REVISION", ">COMPACTED", ">COMMIT", ">LOG", ">SESSIONS",

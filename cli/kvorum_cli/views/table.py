@@ -21,9 +21,9 @@ from rich.measure import Measurement
 from rich.table import Table
 
 from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
+from kvorum_cli.internals import CATALOG_GROUP
 from kvorum_proto.amounts import human_size
 
-CATALOG_GROUP = 0
 HEALTHY = "healthy"
 CATCHING_UP_LAG = 1000
 """A follower that lags by more entries is shown as catching up."""

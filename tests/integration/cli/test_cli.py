@@ -134,9 +134,9 @@ def test_txn_above_the_operation_limit_runs_as_a_transaction(kvorum: Shell, tmp_
     many.write_text("then\n" + "".join(f" put many/{one} {one}\n" for one in range(600)))
     assert kvorum("txn", "--file", str(many)).splitlines()[0] == "then, as a transaction"
     assert len(kvorum("scan", "--prefix", "many/").splitlines()) == 600
-    many.write_text(many.read_text() + " put many/0 1 ttl 5\n")
+    many.write_text(many.read_text() + " txn\n then\n put many/nested 1\n end\n")
     line = kvorum("txn", "--file", str(many), code=5)
-    assert "transaction_operations_max (128); a txn that uses a lease" in line
+    assert "transaction_operations_max (128); a txn that uses a nested txn" in line
     assert "must fit in one request" in line
 
 

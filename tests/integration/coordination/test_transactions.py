@@ -313,8 +313,15 @@ def test_a_txn_may_span_partitions(
     assert answer == {
         "succeeded": False, "revision": 0, "results": [{"operation": "get", "item": None}]
     }  # fmt: skip
-    file.write_text("then\n put account/0 1 ttl 5\n put account/1 2\n put account/2 3\n")
-    assert "ttl requires all keys to be in one partition" in kvorum(
+    lease = int(kvorum("lease", "grant", "1h"))
+    puts = f"then\n put account/0 1 ttl 1h\n put account/1 2 lease {lease}\n put account/2 3\n"
+    file.write_text(puts)
+    assert kvorum("txn", "--file", str(file)).splitlines()[0] == "then, as a transaction"
+    leases = [kvorum.json("get", f"account/{number}")["lease"] for number in range(3)]
+    assert leases[0] not in (0, lease)
+    assert leases[1:] == [lease, 0]
+    file.write_text(puts + " txn\n then\n put account/3 4\n end\n")
+    assert "nested txn requires all keys to be in one partition" in kvorum(
         "txn", "--file", str(file), code=Exit.REFUSED
     )
     file.write_text("then\n" + "".join(f" put many/{one} {one}\n" for one in range(600)))

@@ -6,9 +6,7 @@ import pytest
 
 from kvorum import DeleteRangeResult, DeleteResult, Item, Put, PutResult, ScanResult, TxnResult
 from kvorum_cli.commands.txn import describe, json_result, result_lines, text_of
-from kvorum_cli.commands.txn_across import SPREAD, check_operation
 from kvorum_cli.commands.txn_text import parse
-from kvorum_cli.exits import Exit, Stop
 
 PROGRAM = parse(
     """
@@ -107,16 +105,3 @@ def test_result_formats_as_json() -> None:
 def test_failed_condition_prints_else_branch() -> None:
     answer = TxnResult(False, 9, (None,))
     assert list(result_lines(PROGRAM, answer)) == ["else, revision 9", "  get a: not found"]
-
-
-@pytest.mark.parametrize(
-    ("line", "problem"),
-    [("put a 1 ttl 5", "ttl"), ("put a 1 lease 7", "lease"), ("txn", "nested txn")],
-)
-def test_single_partition_features_are_rejected_across_partitions(line: str, problem: str) -> None:
-    nested = "then\nput b 1\nend" if line == "txn" else ""
-    (operation,) = parse(f"then\n{line}\n{nested}").then
-    for reason in (SPREAD, "600 operations are too many"):
-        with pytest.raises(Stop, match=f"txn: {reason}[,;] .*{problem}") as stop:
-            check_operation(operation, reason)
-        assert stop.value.code == Exit.REFUSED

@@ -66,6 +66,7 @@ def condition(line: str) -> Compare:
         ("put a 1 # comment", Put(b"a", b"1")),
         ("put a b#c", Put(b"a", b"b#c")),
         ("put a 1 ttl 1h30m", Put(b"a", b"1", ttl=5400)),
+        ("put a 1 ttl 500ms", Put(b"a", b"1", ttl=0.5)),
         ("put a 1 ttl 60", Put(b"a", b"1", ttl=60)),
         ("put a 1 lease 4711", Put(b"a", b"1", lease=4711)),
         ("get a", Get(b"a")),

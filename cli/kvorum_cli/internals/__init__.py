@@ -1,0 +1,43 @@
+"""The CLI's only access to the SDK's private modules, which `.importlinter` enforces.
+
+This module imports only small modules and those that ``import kvorum`` has already loaded. The
+archive is in ``internals.archive``, so that the other commands start without it.
+"""
+
+from collections.abc import Sequence
+
+from kvorum import AsyncClient, ClusterStatus
+from kvorum._archive.errors import ArchiveIOError, InvalidArchive
+from kvorum._cluster.status import cluster_status
+from kvorum._core.routing import CATALOG_GROUP
+from kvorum._operations import FIRST_KEY, TO_THE_END
+from kvorum._recipes.job_repair import JobState
+from kvorum._transactions.spanning import apply_txn, delete_atomically
+from kvorum._undo import removed_ttls
+from kvorum._undo.reach import undo_since
+from kvorum._undo.sources import revision_hint
+
+__all__ = [
+    "CATALOG_GROUP",
+    "FIRST_KEY",
+    "TO_THE_END",
+    "ArchiveIOError",
+    "InvalidArchive",
+    "JobState",
+    "apply_txn",
+    "delete_atomically",
+    "records_ttls",
+    "revision_hint",
+    "status_at",
+    "undo_since",
+]
+
+
+def records_ttls(client: AsyncClient) -> bool:
+    """Return whether the cluster records the TTLs of removed keys, which a revert can restore."""
+    return removed_ttls.records_ttls(client._caller)
+
+
+async def status_at(client: AsyncClient, endpoints: Sequence[str], timeout: float) -> ClusterStatus:
+    """Return `client.cluster_status`, but start at `endpoints` instead of the client's own."""
+    return await cluster_status(client._caller.environment.dial, endpoints, timeout)
