@@ -121,7 +121,8 @@ def _report(event: str, text: str) -> None:
     if settings().json:
         write_json({"time": now, "event": event, "message": text})
     else:
-        write_line(f"{now} {'warning: ' * (event in ('warning', 'retrying'))}{text}")
+        label = "warning: " if event in ("warning", "retrying") else ""
+        write_line(f"{now} {label}{text}")
     sys.stdout.flush()
 
 
@@ -168,12 +169,15 @@ def unfollow(archive: str | None) -> None:
 def show_archive(location: str) -> None:
     """Verify an archive and print its periods. Raise Stop if it is damaged."""
     with progress_bar("reading") as show:
-        reports = {one: inspect_archive(one, show) for one in open_archives(location)}
+        reports = {archive: inspect_archive(archive, show) for archive in open_archives(location)}
     if settings().json:
-        clusters = [_json(one.cluster, report) for one, report in reports.items()]
+        clusters = [_json(archive.cluster, report) for archive, report in reports.items()]
         write_json({"archive": location, "clusters": clusters})
     else:
-        write_line("\n\n".join("\n".join(_lines(a.location, one)) for a, one in reports.items()))
+        blocks = [
+            "\n".join(_lines(archive.location, report)) for archive, report in reports.items()
+        ]
+        write_line("\n\n".join(blocks))
     if problems := [problem for report in reports.values() for problem in report.problems]:
         raise Stop(Exit.REFUSED, f"the archive is damaged: {problems[0]}")
 
@@ -198,7 +202,8 @@ def _lines(location: str, report: Report) -> Iterator[str]:
         f"contents    full backups: {report.bases:,}, segments: {report.segments:,}, "
         f"changes: {report.changes:,}"
     )
-    spans = [(*one, "restorable") for one in report.periods]
-    for start, end, kind in sorted(spans + [(*one, "gap") for one in _gaps(report)]):
+    spans = [(start, end, "restorable") for start, end in report.periods]
+    spans += [(start, end, "gap") for start, end in _gaps(report)]
+    for start, end, kind in sorted(spans):
         yield f"{kind:<11} {time_text(start)} to {time_text(end)}"
     yield from (f"damage      {problem}" for problem in report.problems)

@@ -42,6 +42,7 @@ from kvorum_cli.settings import (
 from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import (
     as_typed,
+    counted,
     write_all,
     write_json,
     write_line,
@@ -204,9 +205,7 @@ def inspect(file: Path | str) -> None:
 
 
 def _read(file: Path) -> BackupContents:
-    """Verify a whole backup file, and return a summary of its contents. Raise Stop if the file is
-    invalid or unreadable.
-    """
+    """Verify the whole file. Raise Stop if it is invalid or unreadable."""
     try:
         with open_input(file) as opened, progress_bar("reading") as show:
 
@@ -254,7 +253,7 @@ def _json_contents(file: Path, contents: BackupContents) -> dict[str, object]:
 def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     header = contents.header
     created = datetime.fromtimestamp(header.created_ms / 1000, UTC)
-    partitions = "1 partition" if header.partitions == 1 else f"{header.partitions} partitions"
+    partitions = counted(header.partitions, "partition")
     name = input_name(file)
     note = omission_note(header)
     extent = f"partial ({note})" if note else "whole"
@@ -421,8 +420,9 @@ def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> Non
         )
         return
     start = f"; 'kvorum up --data {as_typed(data)}' starts it" if is_local else ""
+    moment = f" of {time}" if time else ""
     write_line(
-        f"restored {_count(restored.items)}{time and f' of {time}'} at "
+        f"restored {_count(restored.items)}{moment} at "
         f"{_revisions(restored.revisions)} into {data} ({', '.join(restored.names)}){start}"
     )
 
@@ -474,7 +474,7 @@ def _from_archive(
         yield options, state.time.isoformat()
 
 
-# --- Formatting and progress ---
+# --- Formatting and validation ---
 
 
 def _count(items: int) -> str:
@@ -482,7 +482,7 @@ def _count(items: int) -> str:
 
 
 def _revisions(revisions: dict[int, int]) -> str:
-    """Describe the revision at which each partition was backed up, for the command's output.
+    """Describe the revisions of a backup.
 
     >>> _revisions({1: 18}), _revisions({1: 18, 2: 9})
     ('revision 18', 'the revisions of 2 partitions')

@@ -99,10 +99,7 @@ def bench(
 
 
 def draw_bar(phase: str, share: float, operations: int, per_second: float) -> None:
-    """Redraw the benchmark's progress bar on standard error.
-
-    `phase` is the label of the bar. If the label is empty, erase the bar.
-    """
+    """Redraw the progress bar on standard error, or erase it if `phase` is empty."""
     if not phase:
         sys.stderr.write("\r\x1b[K")
     else:
@@ -115,7 +112,6 @@ def draw_bar(phase: str, share: float, operations: int, per_second: float) -> No
 
 
 def report_lines(report: Report) -> list[str]:
-    """Format the results of a benchmark run as lines of text."""
     plan = report.plan
     lines = [
         f"{plan.operation} · {plan.in_flight} in flight · {plan.value_bytes}-byte values · "
@@ -131,9 +127,4 @@ def report_lines(report: Report) -> list[str]:
 
 
 def _grouped(number: float) -> str:
-    """Format `number` as an integer with thousands separators.
-
-    >>> _grouped(28123.4)
-    '28,123'
-    """
     return f"{number:,.0f}"

@@ -56,7 +56,8 @@ def ls(
             "the value of --after must start with PREFIX; "
             "pass the last line that the previous listing printed"
         )
-    stem, last = os.fsencode(prefix), os.fsencode(after or "")
+    stem = os.fsencode(prefix)
+    last = os.fsencode(after or "")
 
     async def print_entries(client: AsyncClient) -> None:
         as_json = settings().json
@@ -121,12 +122,11 @@ def du(prefix: str, delimiter: bytes, depth: int, human: bool, stale: float | No
 async def usage_by_prefix(
     items: AsyncIterator[Item], prefix: bytes, delimiter: bytes, depth: int
 ) -> AsyncIterator[Usage]:
-    """Yield the key count and total size for `prefix` and for each longer prefix that ends in
-    `delimiter`. `depth` limits how many levels deep to go. `items` must be sorted by key.
+    """Yield the usage of `prefix` and of its folders down to `depth` levels, children first.
 
-    Yield each prefix after the longer prefixes that it contains, so `prefix` itself comes last.
+    `items` must be sorted by key, so that a folder is complete at the first key outside it.
     """
-    path = [Usage(prefix)]
+    path = [Usage(prefix)]  # the folders that contain the current key, outermost first
     async for item in items:
         while not item.key.startswith(path[-1].prefix):
             yield path.pop()

@@ -30,6 +30,7 @@ from kvorum_cli.settings import (
 )
 from kvorum_cli.views.output import (
     as_typed,
+    counted,
     escape,
     write_json,
     write_line,
@@ -57,10 +58,7 @@ def cert(context: click.Context) -> None:
 
 
 def _options(days: int) -> Decorator:
-    """Return a decorator that adds the options of the commands that issue certificates.
-
-    `days` is the default validity period.
-    """
+    """Return a decorator with the options for issuing a certificate, by default for `days`."""
 
     def add(function: Callable[..., Any]) -> Callable[..., Any]:
         for option in (
@@ -198,12 +196,12 @@ def show(file: Path) -> None:
     _require_cryptography()
     from kvorum_cli.certificates import Certificate, read_certificates
 
-    found = [Certificate.of(one) for one in read_certificates(file)]
+    found = [Certificate.of(certificate) for certificate in read_certificates(file)]
     if settings().json:
-        write_json({"certificates": [_json_certificate(one) for one in found]})
+        write_json({"certificates": [_json_certificate(certificate) for certificate in found]})
         return
-    for one in found:
-        write_line(f"{describe_certificate(one)}; serial {one.serial}")
+    for certificate in found:
+        write_line(f"{describe_certificate(certificate)}; serial {certificate.serial}")
 
 
 @cert.command(
@@ -237,9 +235,7 @@ def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
 
 
 def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
-    """Return the serial number and name of the certificate to revoke, given as a `file` or a
-    `serial`. The name is empty if only `serial` is given.
-    """
+    """Return the serial number and the name, which is empty if only `serial` is given."""
     if file is None and serial is not None:
         try:
             return parse_serial(serial), ""
@@ -257,10 +253,7 @@ def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
 
 
 def _check_not_own(serial: str) -> None:
-    """Raise Stop if `serial` is the serial number of the CLI's own client certificate.
-
-    Revoking that certificate could lock the user out.
-    """
+    """Raise Stop if `serial` is the CLI's own certificate, because that could lock the user out."""
     path = tls_paths(settings())["tls_certificate"]
     if path and importlib.util.find_spec("cryptography") is not None:
         from kvorum_cli.certificates import Certificate, read_certificates
@@ -284,10 +277,17 @@ def revoked() -> None:
     """List the revoked certificates."""
     found = call(lambda client: client.accounts()).revoked_certificates
     if settings().json:
-        write_json({"certificates": [{"serial": one.serial, "name": one.name} for one in found]})
+        write_json(
+            {
+                "certificates": [
+                    {"serial": certificate.serial, "name": certificate.name}
+                    for certificate in found
+                ]
+            }
+        )
         return
-    for one in found:
-        write_line(f"{one.serial}  {escape(one.name.encode())}".rstrip())
+    for certificate in found:
+        write_line(f"{certificate.serial}  {escape(certificate.name.encode())}".rstrip())
 
 
 def variables(made: IssuedCertificate) -> dict[str, str]:
@@ -312,19 +312,16 @@ def describe_certificate(certificate: Certificate) -> str:
         validity = f"valid from {day(certificate.begins)} to {day(certificate.ends)}"
     else:
         days = round((certificate.ends - now) / timedelta(days=1))
-        validity = f"valid until {day(certificate.ends)} ({days} {'day' if days == 1 else 'days'})"
+        validity = f"valid until {day(certificate.ends)} ({counted(days, 'day')})"
     hosts = f", for {', '.join(certificate.hosts)}" if certificate.hosts else ""
-    is_own = certificate.issuer == certificate.name
-    return (
-        f"{description}, {validity}{hosts}{'' if is_own else f'; signed by {certificate.issuer}'}"
+    signature = (
+        "" if certificate.issuer == certificate.name else f"; signed by {certificate.issuer}"
     )
+    return f"{description}, {validity}{hosts}{signature}"
 
 
 def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> None:
-    """Print the file paths and a description of a newly issued certificate.
-
-    If a PKCS #12 file for browsers was also created, `password` is the password of that file.
-    """
+    """Describe a new certificate. `password` is that of its PKCS #12 file, if it has one."""
     files = made.files
     if settings().json:
         browser = {"browser": str(files.browser), "browser_password": password} if password else {}

@@ -23,10 +23,7 @@ Call = Callable[[], Awaitable[object]]
 
 VALUES = 64
 PATTERN_LENGTH = 4099
-"""The number of operations after which a benchmark's random sequence of gets and puts repeats.
-
-It is prime, so that the same keys do not always get the same operation.
-"""
+"""The period of the mix of gets and puts. It is prime, so that a key gets both operations."""
 FAILURE_PAUSE_SECONDS = 0.02
 
 
@@ -70,12 +67,9 @@ async def run_workers(
     counted_errors: tuple[type[Exception], ...],
     samples: Samples,
 ) -> None:
-    """Run one benchmark worker for each iterator in `calls_by_worker`, concurrently.
+    """Run one worker per iterator, until its calls are exhausted or `seconds` have passed.
 
-    A worker makes the calls from its iterator until none are left or `seconds` have passed.
-
-    Results are added to `samples`. An error in `counted_errors` is recorded as a failure; any other
-    error is raised.
+    An error in `counted_errors` is recorded in `samples` as a failure; any other is raised.
     """
     until = monotonic_ns() + int(seconds * 1e9)
     await asyncio.gather(
@@ -86,7 +80,8 @@ async def run_workers(
 async def _work(
     calls: Iterator[Call], until: int, counted_errors: tuple[type[Exception], ...], samples: Samples
 ) -> None:
-    began, ended = samples.began_ns.append, samples.ended_ns.append
+    began = samples.began_ns.append
+    ended = samples.ended_ns.append
     now = monotonic_ns()
     for call in calls:
         started = now

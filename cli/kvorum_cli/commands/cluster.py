@@ -1,8 +1,7 @@
 """``kvorum status``, ``kvorum compact`` and ``kvorum cluster``.
 
-``status`` must work without a quorum, so it queries each node directly: first the given endpoints,
-then every member that they report. It lists unreachable nodes with the reason. The other commands
-are ordinary requests.
+``status`` must work without a quorum, so it queries each node directly and lists the unreachable
+ones with the reason. The other commands are ordinary requests.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from kvorum_cli.settings import (
     show_help_without_subcommand,
 )
 from kvorum_cli.views.groups import group_table, known_groups, move_table, moves, write_quorum_line
-from kvorum_cli.views.output import escape, write_json, write_line
+from kvorum_cli.views.output import counted, escape, write_json, write_line
 from kvorum_cli.views.table import (
     NodeView,
     console,
@@ -146,8 +145,8 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
     parts.append(node_table(views))
     if statuses:
         parts += ["", group_table(target, statuses), "", _fault_tolerance(views).text]
-        if chosen := write_quorum_line(known_groups(statuses)):
-            parts.append(chosen)
+        if quorum_line := write_quorum_line(known_groups(statuses)):
+            parts.append(quorum_line)
         if since := undo_since(statuses):
             parts.append(f"undo reaches back to {since}")
     if found := moves(statuses):
@@ -161,15 +160,13 @@ def _fault_tolerance(views: list[NodeView]) -> FaultTolerance:
 
 
 async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
-    """Poll the status of all nodes at regular intervals, and yield each result.
-
-    Each poll can fall back to the members that the previous poll found. Polling therefore continues
-    even if the configured endpoints leave the cluster.
-    """
+    """Poll the nodes periodically, even after the configured endpoints have left the cluster."""
     members: list[PeerStatus] = []
     while True:
         views = await query_nodes(client, chosen, members)
-        members = [one for view in views if view.status for one in view.status.members] or members
+        statuses = [view.status for view in views if view.status]
+        if reported := [member for status in statuses for member in status.members]:
+            members = reported
         yield views
         await asyncio.sleep(WATCH_SECONDS)
 
@@ -249,8 +246,8 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
         if revision is None:
             assert keep is not None, "one of the two is given"
             return await _compact_all_but(client, groups, keep)
-        for one in groups:
-            await client.compact(revision, group=one)
+        for number in groups:
+            await client.compact(revision, group=number)
         return dict.fromkeys(groups, revision)
 
     oldest = call(run)
@@ -261,9 +258,7 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
 
 
 def _reclaim(oldest: dict[int, int]) -> None:
-    """Reclaim disk space on all nodes, and print the results. `oldest` is only copied to the JSON
-    output.
-    """
+    """Reclaim disk space on all nodes. `oldest` is only copied to the JSON output."""
     sys.stdout.flush()
     results = call(lambda client: client.reclaim_space())
     if settings().json:
@@ -290,9 +285,8 @@ def _describe_reclaimed(result: ReclaimedSpace) -> str:
 
 
 async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:
-    """Discard all but the last `keep` revisions of history in each of the Raft `groups`.
-
-    Return the oldest remaining revision of each group that had at least `keep` revisions.
+    """Keep only the last `keep` revisions of `groups`. Return the oldest revision of each group
+    that was compacted.
     """
     compacted = {}
     for group in groups:
@@ -305,10 +299,7 @@ async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) ->
 
 
 def _print_compacted(oldest: dict[int, int]) -> None:
-    """Print the result of ``kvorum compact``.
-
-    `oldest` maps each compacted group to its oldest remaining revision.
-    """
+    """Print the `oldest` remaining revision of each compacted group."""
     if settings().json:
         write_json({"oldest_revisions": oldest})
     elif not oldest:
@@ -356,9 +347,7 @@ def feature_level(level: int | None) -> None:
 
 
 def level_hint(membership: Membership) -> str:
-    """Return a hint on how to raise the feature level, the version number that enables new features
-    cluster-wide. Return "" if no member supports a higher level.
-    """
+    """Return a hint on how to raise the feature level, or "" if no member supports a higher one."""
     newest = max((member.supported_level for member in membership.members), default=0)
     if newest <= membership.level:
         return ""
@@ -396,7 +385,7 @@ def replicas(count: int | None, wait: bool) -> None:
     if settings().json:
         write_json({"replicas": membership.replicas, "settled": membership.settled})
         return
-    line = f"{membership.replicas} replica{'s' * (membership.replicas != 1)} per partition"
+    line = f"{counted(membership.replicas, 'replica')} per partition"
     remaining = remaining_to_converge(membership)
     write_line(f"{line}; waiting for {remaining}" if remaining else line)
 
@@ -423,18 +412,18 @@ def limits(changes: tuple[str, ...]) -> None:
     async def run(client: AsyncClient) -> list[LimitUsage]:
         if wanted:
             await client.raise_limits(wanted)
-        return [one for one in await client.limits() if not wanted or one.name in wanted]
+        return [usage for usage in await client.limits() if not wanted or usage.name in wanted]
 
     found = call(run, " ".join(changes))
     if settings().json:
-        write_json({"limits": [dataclasses.asdict(one) for one in found]})
+        write_json({"limits": [dataclasses.asdict(usage) for usage in found]})
         return
     table = table_of("LIMIT", "SCOPE", ">VALUE", ">USED", ">USE", "FULLEST")
-    for one in found:
+    for usage in found:
         use = ["-", "-", "-"]
-        if one.used is not None:
-            place = f"partition {one.group}" if one.group else one.node
-            use = [amount_of(one.name, one.used), f"{100 * one.used // one.limit}%", place]
-        scope = "node" if one.group is None else "cluster"
-        table.add_row(one.name, scope, amount_of(one.name, one.limit), *use)
+        if usage.used is not None:
+            place = f"partition {usage.group}" if usage.group else usage.node
+            use = [amount_of(usage.name, usage.used), f"{100 * usage.used // usage.limit}%", place]
+        scope = "node" if usage.group is None else "cluster"
+        table.add_row(usage.name, scope, amount_of(usage.name, usage.limit), *use)
     print_renderables(console(settings().color), table)

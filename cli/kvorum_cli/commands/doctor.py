@@ -79,9 +79,7 @@ def doctor(data: Path | None) -> None:
 
 
 def _existing(data: Path | None) -> Path:
-    """Return a node's data directory. If that directory does not exist yet, return its nearest
-    existing parent.
-    """
+    """Return the data directory, or its nearest parent that exists."""
     directory = (data or Path(DATA_DEFAULT)).absolute()
     while not directory.is_dir():
         directory = directory.parent
@@ -96,11 +94,7 @@ def _machine_problems(directory: Path) -> list[Problem]:
 
 
 def own_certificate_problems(path: Path, now: float) -> list[Problem]:
-    """Return the problems of the CLI's client certificate at `path`: unreadable, expiring or
-    expired.
-
-    The cluster cannot report these problems, because it checks only node certificates.
-    """
+    """Check the CLI's client certificate. The cluster checks only node certificates."""
     if importlib.util.find_spec("cryptography") is None:
         return []
     from kvorum_cli.certificates import Certificate, read_certificates
@@ -143,20 +137,16 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
     return status, [
         Problem(
             "warning",
-            f"transaction {one.id} has kept {one.locks} locks for {one.age:.0f} s",
+            f"transaction {transaction.id} has kept {transaction.locks} locks for {transaction.age:.0f} s",
             "'kvorum transactions list' shows what it waits for",
         )
-        for one in transactions
-        if one.age > LOCKS_SECONDS_MAX
+        for transaction in transactions
+        if transaction.age > LOCKS_SECONDS_MAX
     ]
 
 
 async def _may_list_transactions(client: AsyncClient) -> bool:
-    """Return whether the user has permission to list transactions.
-
-    Call this before listing them, so that ``kvorum doctor`` does not cause a "permission denied"
-    entry in the audit log.
-    """
+    """Check the permission first, so that ``doctor`` causes no denial in the audit log."""
     try:
         identity = await client.whoami()
     except Malformed:  # nodes of release 0.2 cannot report it

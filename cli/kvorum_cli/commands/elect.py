@@ -75,7 +75,7 @@ def elect(
 
     async def campaign_once(client: AsyncClient) -> int:
         if again and not retried_codes:
-            # fail early if the cluster is unreachable
+            # Retry only after one request has succeeded, so that wrong endpoints fail early.
             await client.election(name_of(name)).leader()
             retried_codes.update((Exit.LOST, Exit.UNAVAILABLE))
         return await _lead(
@@ -128,5 +128,4 @@ def leader_line(leader: Participant | None) -> str:
 
 
 def json_leader(leader: Participant) -> dict[str, object]:
-    """Return the fencing token and the value of an election's leader, for JSON output."""
     return {"token": leader.token, **json_field("value", leader.value)}

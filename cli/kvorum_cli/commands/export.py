@@ -15,7 +15,7 @@ import click
 
 from kvorum import AsyncClient, Compacted, Item, LeaseInfo
 from kvorum_cli.commands.key_files import Entry, ExportWriter
-from kvorum_cli.commands.kv import at_option, match_option, stale_option
+from kvorum_cli.commands.kv import at_option, match_option, optional_bytes, stale_option
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.input_files import standard_output
 from kvorum_cli.new_file import new_file
@@ -54,7 +54,8 @@ def export(
     Without FILE, or with '-', writes to standard output. FILE appears only when it is complete.
     The export is a consistent snapshot of each partition. Read it with 'kvorum import'.
     """
-    stem, pattern = os.fsencode(prefix), None if match is None else os.fsencode(match)
+    stem = os.fsencode(prefix)
+    pattern = optional_bytes(match)
 
     def write(client: AsyncClient, writer: ExportWriter) -> Awaitable[int]:
         items = client.scan(prefix=stem, match=pattern, revision=at or 0, max_staleness=stale)
@@ -110,14 +111,13 @@ async def _batches(items: AsyncIterator[Item]) -> AsyncIterator[list[Item]]:
         size_bytes += len(item.value)
         if len(batch) == BATCH_ITEMS_MAX or size_bytes >= BATCH_BYTES_MAX:
             yield batch
-            batch, size_bytes = [], 0
+            batch = []
+            size_bytes = 0
     yield batch
 
 
 class Expiries:
-    """Looks up the remaining TTL of each exported key. The TTL of a lease that several keys can
-    share is cached.
-    """
+    """Looks up the remaining TTL of each exported key."""
 
     def __init__(
         self, client: AsyncClient, stale: float | None = None, *, is_past: bool = False
@@ -128,15 +128,10 @@ class Expiries:
         self._client = client
         self._stale = stale
         self._shared: dict[int, int] = {}
-        """Maps a lease id to its remaining seconds, so that all keys on the lease are exported with
-        the same TTL. Leases that were created for a single key by a put with a TTL are omitted.
-        """
+        """The remaining seconds of each shared lease, so that all its keys get the same TTL."""
 
     async def entries(self, items: list[Item]) -> list[Entry]:
-        """Convert the key-value pairs `items` to export records, which include the remaining TTL.
-
-        Keys that have expired since they were read are omitted.
-        """
+        """Return `items` with their TTLs, without the keys that have expired since the scan."""
         leased = [item for item in items if item.lease]
         found = await asyncio.gather(*map(self._leased_entry, leased))
         by_key = {entry.key: entry for entry in found if entry is not None}
@@ -147,7 +142,8 @@ class Expiries:
         ]
 
     async def _lease_info(self, lease: int, item: Item) -> LeaseInfo | None:
-        client, stale = self._client, self._stale
+        client = self._client
+        stale = self._stale
         info = await client.lease_info(lease, of_key=item.key, max_staleness=stale)
         if info is not None or stale is None:
             return info
@@ -158,9 +154,7 @@ class Expiries:
         return await client.lease_info(lease, of_key=item.key, max_staleness=stale)
 
     async def _leased_entry(self, item: Item) -> Entry | None:
-        """Return the export record of a key that has a lease, including the remaining TTL. Return
-        None if the key has expired.
-        """
+        """Return `item` with its TTL, or None if it has expired."""
         lease = item.lease
         for _ in range(LOOKUP_ATTEMPTS):
             if lease in self._shared:
@@ -180,7 +174,8 @@ class Expiries:
             current = await self._client.get(item.key, max_staleness=self._stale)
             if current is None or current.lease == lease:
                 return None
-            if not (lease := current.lease):
+            lease = current.lease
+            if not lease:
                 return Entry(item.key, item.value)
         # The key is rewritten faster than its lease can be read, so it needs only a short TTL.
         return Entry(item.key, item.value, 1)

@@ -80,7 +80,8 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
     the command line overrides it. A certificate from environment variables overrides it only if the
     configured CA is this cluster's CA, because the shell may be set up for another cluster.
     """
-    own, chosen = cluster.tls, settings()
+    own = cluster.tls
+    chosen = settings()
     if not own:
         return False
     ca, certificate, key = tls_paths(chosen).values()
@@ -91,15 +92,14 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
 
 
 async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[str]:
-    """Add and start nodes in a local cluster, and return the names of the new nodes once the data
-    is rebalanced. `nodes` is the total number of nodes to reach.
-    """
+    """Add nodes until there are `nodes`. Return the new names once the data is rebalanced."""
     known = await client.membership()
     members = {member.name for member in known.members}
-    expected = {one.name for one in known.expected}
+    expected = {newcomer.name for newcomer in known.expected}
     for node in cluster.manifest.nodes:
-        was_reached = (cluster.directory / node.name).exists()
-        if was_reached and node.name not in members | expected:
+        # A node that has run, but that the cluster does not know, has been removed.
+        has_run = (cluster.directory / node.name).exists()
+        if has_run and node.name not in members | expected:
             cluster.forget(node)
     newcomers = [
         node
@@ -144,18 +144,18 @@ def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
 
 
 def remaining_to_rebalance(membership: Membership, stopped: Collection[str] = ()) -> str:
-    """Describe what remains until all added nodes have joined and the partition replicas are spread
-    evenly over the nodes. Return "" if nothing remains.
+    """Describe what remains until all nodes have joined and hold equal shares, or return "".
 
-    The `stopped` nodes keep their replicas and are ignored when checking the balance.
+    The `stopped` nodes keep their replicas, so the balance ignores them.
     """
     if membership.expected:
-        return f"{' and '.join(one.name for one in membership.expected)} to join"
+        return f"{' and '.join(node.name for node in membership.expected)} to join"
     if not membership.settled:
         return remaining_to_converge(membership)
     voters = (member.name for member in membership.members if not member.learner)
     held = {name: 0 for name in voters if name not in stopped}
     for group in membership.groups:
         if group.group != CATALOG_GROUP:
-            held.update({name: held[name] + 1 for name in group.voters if name in held})
+            for name in held.keys() & group.voters:
+                held[name] += 1
     return "partitions to move" if max(held.values()) - min(held.values()) > 1 else ""

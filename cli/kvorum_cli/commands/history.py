@@ -10,7 +10,7 @@ from datetime import datetime
 import click
 
 from kvorum import AsyncClient, BulkChange, Event
-from kvorum_cli.commands.kv import Point, quoted_key
+from kvorum_cli.commands.kv import Point, optional_bytes, quoted_key
 from kvorum_cli.exits import ARCHIVE_HINT, Exit, Stop
 from kvorum_cli.settings import Command, Number, call, settings, warnings_as_notes
 from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
@@ -57,12 +57,17 @@ def history(
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
-    as_json, is_terminal = settings().json, sys.stdout.isatty()
+    as_json = settings().json
+    is_terminal = sys.stdout.isatty()
     if fold and as_json:
         raise click.UsageError("--fold applies only to text; omit it or --output json")
-    name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
-    subject, given = ("prefix", stem or b"") if name is None else ("key", name)
-    must_fold = name is None and not as_json and (is_terminal if fold is None else fold)
+    name = optional_bytes(key)
+    stem = optional_bytes(prefix)
+    subject = "prefix" if name is None else "key"
+    given = os.fsencode(key or prefix or "")
+    if fold is None:
+        fold = is_terminal
+    must_fold = fold and name is None and not as_json
 
     async def show(kv: AsyncClient) -> int:
         if must_fold:
@@ -76,12 +81,13 @@ def history(
             since=since,
             until=until,
             author=author,
-            limit=limit and limit + 1,
+            limit=limit + 1 if limit else 0,  # one more shows whether older changes exist
             from_backup=from_backup,
         )
-        shown = events[: limit or None]
+        shown = events[:limit] if limit else events
         if as_json and events:
-            versions, has_more = list(map(_json_version, shown)), len(events) > len(shown)
+            versions = list(map(_json_version, shown))
+            has_more = len(events) > len(shown)
             write_json({**json_field(subject, given), "versions": versions, "more": has_more})
         else:
             for event in shown:
@@ -103,11 +109,13 @@ def history(
 async def _write_folded(changes: AsyncIterator[Event | BulkChange], limit: int) -> int:
     """Print up to `limit` lines. Return their number, plus one if there are more."""
     count = 0
-    async for one in changes:
+    async for change in changes:
         count += 1
         if 0 < limit < count:
             break
-        write_line(_bulk_line(one) if isinstance(one, BulkChange) else _line(one, is_long=True))
+        write_line(
+            _bulk_line(change) if isinstance(change, BulkChange) else _line(change, is_long=True)
+        )
         sys.stdout.flush()
     return count
 
@@ -120,14 +128,18 @@ def _line(event: Event, *, is_long: bool) -> str:
 
 def _bulk_line(bulk: BulkChange) -> str:
     # The first revision and time are those that 'kvorum revert --before' needs.
-    first, keys = bulk.first, f"{escape(bulk.prefix)}*\t({bulk.key_count} keys)"
+    first = bulk.first
+    keys = f"{escape(bulk.prefix)}*\t({bulk.key_count} keys)"
     return f"{first.revision}\t{_origin(first)}\t{bulk.kind}\t{keys}"
 
 
 def _origin(event: Event) -> str:
     if event.time is None:
         return "unknown\t(unknown)"
-    author = "(expired)" if event.expired else escape(event.user.encode()) or "(anonymous)"
+    if event.expired:
+        author = "(expired)"
+    else:
+        author = escape(event.user.encode()) if event.user else "(anonymous)"
     return f"{event.time.isoformat(timespec='microseconds')}\t{author}"
 
 
@@ -136,7 +148,7 @@ def _json_version(event: Event) -> dict[str, object]:
         "revision": event.revision,
         "kind": event.kind,
         **json_field("key", event.key),
-        "time": event.time and event.time.isoformat(timespec="microseconds"),
+        "time": event.time.isoformat(timespec="microseconds") if event.time else None,
         "user": event.user or None,
         "expired": event.expired,
     }

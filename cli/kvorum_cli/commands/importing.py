@@ -17,6 +17,7 @@ import sys
 import tempfile
 from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import suppress
+from operator import itemgetter
 from typing import IO
 
 import click
@@ -79,7 +80,8 @@ def import_(
         try:
             with open_input(file) as opened:
                 reader = EntryReader(opened, file_format, allow_partial=allow_partial)
-                old, new = os.fsencode(strip_prefix), os.fsencode(add_prefix)
+                old = os.fsencode(strip_prefix)
+                new = os.fsencode(add_prefix)
                 # In a pipeline, the preceding command may be drawing its own progress bar.
                 with progress_bar("checking", hidden=not opened.seekable()) as show:
                     _read(reader, spool, old, new, show)
@@ -115,11 +117,13 @@ class Spool:
         """
 
     def add(self, line: int, entry: Entry) -> None:
-        """Append `entry`, which was read from the line with the number `line`."""
+        """Append `entry`, which comes from the input line `line`."""
         data = marshal.dumps(tuple(entry))
         self._file.write(len(data).to_bytes(4) + data)
-        if not (self.count and entry.key.startswith(self.prefix)):
-            self.prefix = common_prefix(self.prefix if self.count else entry.key, entry.key)
+        if not self.count:
+            self.prefix = common_prefix(entry.key, entry.key)  # cuts the key at a zero byte
+        elif not entry.key.startswith(self.prefix):
+            self.prefix = common_prefix(self.prefix, entry.key)
         self.count += 1
         self.size_bytes += _size(entry)
         measures: dict[str, float] = {"key": len(entry.key), "value": len(entry.value)}
@@ -139,7 +143,8 @@ class Spool:
             is_full = len(batch) == BATCH_ENTRIES_MAX or size_bytes >= BATCH_BYTES_MAX
             if is_full or entry.key in batch:
                 yield list(batch.values())
-                batch, size_bytes = {}, 0
+                batch = {}
+                size_bytes = 0
             batch[entry.key] = entry
             size_bytes += _size(entry)
         yield list(batch.values())
@@ -160,11 +165,7 @@ def _read(reader: EntryReader, spool: Spool, old: bytes, new: bytes, show: Show)
 
 
 def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
-    """Replace the prefix of an imported key: remove `old`, and prepend `new`.
-
-    Raise `InputError` if the key lacks the old prefix, or if the new key is invalid. `line` is the
-    input line number to report.
-    """
+    """Replace the prefix `old` of `key` with `new`, or raise `InputError` for `line`."""
     if not key.startswith(old):
         raise InputError(
             line,
@@ -183,12 +184,9 @@ def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
 
 
 async def _check_limits(client: AsyncClient, spool: Spool) -> None:
-    """Raise `InputError` if a key-value pair to be imported exceeds the cluster's limits on key
-    size, value size or TTL. No key is written.
-    """
-    # It is enough to send the entries with the longest key, the largest value, and the longest and
-    # shortest TTL.
-    for line, entry in sorted({extreme[1:] for extreme in spool.extremes.values()}, key=_line_of):
+    """Raise `InputError` if the cluster rejects one of the extreme entries. Nothing is written."""
+    extremes = {(line, entry) for _, line, entry in spool.extremes.values()}
+    for line, entry in sorted(extremes, key=itemgetter(0)):
         try:
             # A node checks both branches of a txn, but without conditions this one never runs.
             await client.txn(otherwise=[Put(entry.key, entry.value, ttl=entry.ttl)])
@@ -199,14 +197,8 @@ async def _check_limits(client: AsyncClient, spool: Spool) -> None:
             ) from None
 
 
-def _line_of(numbered: tuple[int, Entry]) -> int:
-    return numbered[0]
-
-
 async def _count_existing(client: AsyncClient, spool: Spool) -> int:
-    """Return how many entries of an import have a key that already exists in the cluster. Raise
-    `InputError` if an entry exceeds the cluster's size or TTL limits.
-    """
+    """Check the limits, and return how many of the keys already exist."""
     await _check_limits(client, spool)
     existing = done_bytes = 0
     with progress_bar("comparing") as show:
@@ -234,19 +226,15 @@ class Writer:
     def __init__(self, spool: Spool) -> None:
         self._spool = spool
         self._leases: dict[str, int] = {}
-        """Maps each lease named in the input file to the id of the lease that was granted for it.
-        """
+        """The id of the lease that was granted for each lease label of the file."""
         self.hint = UndoHint(spool.prefix, is_wider=True, writes_ttls="long ttl" in spool.extremes)
         self.has_started = False
         self.written = 0
         self.expired = 0
-        """The number of keys that were not written because their lease expired during the import.
-        """
+        """The number of keys that were skipped because their lease expired during the import."""
 
     async def run(self, client: AsyncClient) -> None:
-        """Write all imported entries to the cluster. If an entry exceeds the cluster's size or TTL
-        limits, raise `InputError` before writing anything.
-        """
+        """Check the limits, and then write all entries."""
         await _check_limits(client, self._spool)
         with suppress(KvorumError):  # a partition without imported keys may be unavailable
             await self.hint.prepare(client)
@@ -259,7 +247,8 @@ class Writer:
                 show(key_count(self.written), done_bytes, self._spool.size_bytes)
 
     async def _write(self, client: AsyncClient, batch: list[Entry]) -> None:
-        ttls = {one.lease: one.ttl for one in reversed(batch) if one.ttl and one.lease}
+        # The first entry with a label determines the TTL of its lease.
+        ttls = {entry.lease: entry.ttl for entry in reversed(batch) if entry.ttl and entry.lease}
         await _finish_all(
             self._grant(client, label, ttl)
             for label, ttl in ttls.items()
@@ -300,7 +289,7 @@ def _import(spool: Spool) -> None:
             writer.hint.show()
         stop = error if isinstance(error, Stop) else Stop(Exit.INTERRUPTED, "interrupted")
         # The exit code UNAVAILABLE guarantees that nothing was applied.
-        is_partial = writer.written and stop.code == Exit.UNAVAILABLE
+        is_partial = writer.written > 0 and stop.code == Exit.UNAVAILABLE
         raise Stop(
             Exit.UNKNOWN_OUTCOME if is_partial else stop.code,
             f"the import stopped early; at least {writer.written} of {key_count(spool.count)} "

@@ -98,10 +98,9 @@ class JsonStream:
         return found
 
     def elements(self, closing: str) -> Iterator[None]:
-        """Iterate over the JSON array or object at the cursor. `closing` is "]" for an array and
-        "}" for an object.
+        """Yield at each element of the array (`closing` is "]") or object ("}") at the cursor.
 
-        Yield with the cursor at each element or member; the caller must consume it.
+        The caller must consume the element.
         """
         self.take("[" if closing == "]" else "{")
         if self.peek() == closing:
@@ -160,11 +159,12 @@ class JsonStream:
         data = self._file.read(max(CHUNK_BYTES, len(rest)))
         self._is_at_end = not data
         try:
-            self._text, self._position = rest + self._decoder.decode(data, final=not data), 0
+            self._text = rest + self._decoder.decode(data, final=not data)
         except UnicodeDecodeError as error:
             valid = error.object[: error.start].decode(error.encoding, errors="replace")
             raise InputError(
                 self.line + (rest + valid).count("\n"),
                 "the text is not valid UTF-16; the file is truncated or is not a text file",
             ) from None
+        self._position = 0
         return True

@@ -22,7 +22,8 @@ INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the
 
 ``kvorum import`` rejects input that contains this line, so a partial export is not imported.
 """
-FIRST_ENDING, LAST_ENDING = " \t }", "\t \t}"
+FIRST_ENDING = " \t }"
+LAST_ENDING = "\t \t}"
 """The endings of the first and the last entry of an export, which reveal a truncation.
 
 They are whitespace because a trailer line would break scripts that expect a key in every line,
@@ -97,7 +98,9 @@ class ExportWriter:
             lines.append(self._marked(FIRST_ENDING) if self.count == 1 else self._held)
             self._held = export_line(entry)
             self.count += 1
-        self._write("".join(lines), "{" if self.count and not self.is_terminal else "")
+        # Start the held line already, so that the output ends within a line.
+        ahead = "{" if self.count and not self.is_terminal else ""
+        self._write("".join(lines), ahead)
 
     def finish(self) -> None:
         """Write the last line."""
@@ -111,7 +114,8 @@ class ExportWriter:
         return self._held if self.is_terminal else self._held.removesuffix("}\n") + ending + "\n"
 
     def _write(self, lines: str, ahead: str = "") -> None:
-        text, self._ahead = (lines + ahead).removeprefix(self._ahead), ahead
+        text = (lines + ahead).removeprefix(self._ahead)
+        self._ahead = ahead
         write_all(self._file, text.encode())
         self.size_bytes += len(text)
 
@@ -134,14 +138,18 @@ class EntryReader:
 
     def __iter__(self) -> Iterator[tuple[int, Entry]]:
         stream = self._stream
-        unfinished = line = 0
+        unfinished = 0  # the exports whose first line was seen, but not their last
+        line = 0
         while first := stream.peek():
             line = stream.line
             if stream.starts_with(_ENTRY_START):
                 fields = stream.value()
                 if stream.line == line:  # otherwise the whitespace is indentation
                     # A count also works for exports that were concatenated or sorted.
-                    unfinished += stream.ended_with(FIRST_ENDING) - stream.ended_with(LAST_ENDING)
+                    if stream.ended_with(FIRST_ENDING):
+                        unfinished += 1
+                    elif stream.ended_with(LAST_ENDING):
+                        unfinished -= 1
                 yield self._top_level_entry(line, fields)
             elif first == "[":
                 yield from self._top_level_array()
@@ -183,14 +191,16 @@ class EntryReader:
         self, elements: Iterator[tuple[int, Fields]]
     ) -> Iterator[tuple[int, Entry]]:
         """Buffer `elements` until one of them determines the format, and then yield them."""
-        start, encoded, plain = self._stream.line, 0, 0
+        start = self._stream.line
+        encoded = plain = 0
         with tempfile.TemporaryFile("w+", encoding="ascii") as held:
             for line, fields in elements:
                 held.write(json.dumps([line, fields]) + "\n")
                 self._detect(line, fields)
                 if self._format:
                     break
-                if not _is_base64(value := fields.get("value") or ""):
+                value = fields.get("value") or ""
+                if not _is_base64(value):
                     plain += 1
                 elif _looks_encoded(value):
                     encoded += 1
@@ -231,10 +241,9 @@ class EntryReader:
         self._format = self._format or found
 
     def _object(self) -> Iterator[tuple[int, Entry]]:
-        """Parse one top-level JSON object of an import file, and yield `(line number, entry)` for
-        each key. The object describes either one key or an array of keys.
-        """
-        stream, line = self._stream, self._stream.line
+        """Yield the entries of a top-level object, which is one key or has an array of keys."""
+        stream = self._stream
+        line = stream.line
         fields: dict[str, object] = {}
         has_array = False
         for _ in stream.elements("}"):
@@ -260,7 +269,8 @@ class EntryReader:
             raise InputError(
                 line, f"the format is {file_format}, not {self._given_format}; omit --format"
             )
-        count, has_values = 0, False
+        count = 0
+        has_values = False
         for at, fields in self._elements():
             count += 1
             has_values = has_values or "value" in fields
@@ -299,8 +309,10 @@ class EntryReader:
                 f'{_shown(min(unknown))} is not a known field; an entry has "key", "value" and '
                 'optionally "ttl"',
             )
-        key, value = _bytes_of(line, fields, "key"), _bytes_of(line, fields, "value")
-        ttl, lease = fields.get("ttl"), fields.get("lease")
+        key = _bytes_of(line, fields, "key")
+        value = _bytes_of(line, fields, "value")
+        ttl = fields.get("ttl")
+        lease = fields.get("lease")
         if ttl is None:
             if lease:
                 self.warnings.setdefault(
@@ -351,13 +363,12 @@ def _looks_encoded(value: str) -> bool:
 
 
 def _bytes_of(line: int, fields: dict[str, object], name: str) -> bytes:
-    """Return the key or the value of an imported JSON object as bytes. `fields` is the parsed
-    object, and `name` is "key" or "value".
-    """
+    """Decode the field `name`, which is "key" or "value"."""
     if name not in fields:
         remedy = _SOURCES if name == "key" else "add it, or run the scan without --keys-only"
         raise InputError(line, f'the entry has no field "{name}"; {remedy}')
-    text, encoding = fields[name], fields.get(f"{name}_encoding")
+    text = fields[name]
+    encoding = fields.get(f"{name}_encoding")
     if not isinstance(text, str):
         raise InputError(line, f'"{name}" is {_shown(text)}; it must be a string in double quotes')
     if encoding not in (None, "base64"):

@@ -11,7 +11,6 @@ import json
 import os
 import sys
 import warnings
-from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
@@ -48,15 +47,9 @@ INT64 = Number(-(1 << 63))
 REVISION = Number(1)
 STANDARD_INPUT = "-"
 VALUE_BYTES_MAX = 2 << 20
-"""The maximum size of a key's value that the CLI reads from a file or standard input.
-
-A larger value would not fit in a request, regardless of the node configuration.
-"""
+"""The limit for a value from a file or standard input. A larger one would not fit in a request."""
 NAME_LENGTH_MAX = 60
-"""The maximum number of characters of a key or value to quote in an error message.
-
-For a longer key or value, the message shows only the size.
-"""
+"""An error message shows only the size of a longer key or value."""
 
 
 stale_option = click.option(
@@ -105,8 +98,9 @@ at_option = click.option(
 )
 
 
-def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
-    return click.argument("key")
+def optional_bytes(argument: str | None) -> bytes | None:
+    """Return the bytes that the shell passed for `argument`, or None if it was not given."""
+    return None if argument is None else os.fsencode(argument)
 
 
 @click.command(
@@ -119,7 +113,7 @@ def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
     kvorum put session/ada online --ttl 1m
     """,
 )
-@_key_argument()
+@click.argument("key")
 @click.argument("value", required=False)
 @click.option("--file", metavar="PATH", help="Read the value from a file, '-' for standard input.")
 @click.option("--ttl", type=Seconds(), help="Delete KEY after this time.")
@@ -160,7 +154,7 @@ def put(
     kvorum get greeting --stale 1.5
     """,
 )
-@_key_argument()
+@click.argument("key")
 @click.option("--raw", is_flag=True, help="Write the exact bytes, without a newline.")
 @at_option
 @stale_option
@@ -212,12 +206,13 @@ def delete(
     if key is not None and range_end is None:
         _delete_one(key, holding)
         return
-    start, end, below = (
-        None if one is None else os.fsencode(one) for one in (key, range_end, prefix)
-    )
-    stem = below or range_prefix(start or b"", end or b"")
-    hint = UndoHint(stem, ("--only", "restore"), is_wider=below is None)
-    keys = DeleteRange(start=start, end=end, prefix=below)
+    start = optional_bytes(key)
+    end = optional_bytes(range_end)
+    stem = optional_bytes(prefix)
+    keys = DeleteRange(start=start, end=end, prefix=stem)
+    # A revert selects keys by prefix, so the undo of a range may cover more than the range.
+    undo_prefix = range_prefix(start or b"", end or b"") if stem is None else stem
+    hint = UndoHint(undo_prefix, ("--only", "restore"), is_wider=stem is None)
     try:
         deletion = call(lambda client: _delete_range(client, keys, holding, hint))
     except (Stop, KeyboardInterrupt) as error:
@@ -300,9 +295,10 @@ def scan(
         raise click.UsageError("give either --prefix or --from and --to")
     if end == "":
         raise click.UsageError("--to is empty; omit it to scan to the last key")
-    stem, first, last, pattern = (
-        None if key is None else os.fsencode(key) for key in (prefix, start, end, match)
-    )
+    stem = optional_bytes(prefix)
+    first = optional_bytes(start)
+    last = optional_bytes(end)
+    pattern = optional_bytes(match)
 
     async def count_keys(client: AsyncClient) -> int:
         if pattern is None:
@@ -393,7 +389,7 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
     kvorum cas config --expect-file old.toml --set-file new.toml
     """,
 )
-@_key_argument()
+@click.argument("key")
 @click.option("--expect", metavar="VALUE", help="Require KEY to have this value.")
 @click.option("--expect-file", metavar="PATH", help="Require KEY to equal this file's contents.")
 @click.option("--expect-absent", is_flag=True, help="Require KEY not to exist.")
@@ -484,7 +480,7 @@ async def _compare_and_set(
     kvorum incr requests/ada --ttl 1m
     """,
 )
-@_key_argument()
+@click.argument("key")
 @click.option("--by", type=INT64, default=1, show_default=True, metavar="N", help="Amount to add.")
 @click.option("--min", "minimum", type=INT64, metavar="N", help="Reject a sum below N.")
 @click.option("--max", "maximum", type=INT64, metavar="N", help="Reject a sum above N.")
@@ -530,13 +526,11 @@ def read_value(argument: str, value: str | None, option: str, file: str | None) 
         return content
     if file is not None:
         return read_file(file)
-    return None if value is None else os.fsencode(value)
+    return optional_bytes(value)
 
 
 def read_file(path: str, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
-    """Return the contents of the file at `path`, or of standard input if `path` is ``-``.
-    `bytes_max` is the size limit in bytes; raise Stop if the input is larger.
-    """
+    """Return the contents of `path` (``-`` is standard input). Raise Stop above `bytes_max`."""
     with open_input(path) as file:
         content = file.read(bytes_max + 1)
     if len(content) > bytes_max:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable
 
 import click
 
@@ -31,7 +30,7 @@ from kvorum_cli.settings import (
     settings,
     show_help_without_subcommand,
 )
-from kvorum_cli.views.output import escape, json_field, write_json, write_line
+from kvorum_cli.views.output import escape, json_field, key_count, write_json, write_line
 from kvorum_cli.views.table import console, print_renderables, table_of
 
 RENEWALS_PER_TTL = 3
@@ -46,10 +45,6 @@ def lease(context: click.Context) -> None:
     that could be read as a decimal one.
     """
     show_help_without_subcommand(context)
-
-
-def _lease_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
-    return click.argument("lease", type=LeaseId())
 
 
 @lease.command(
@@ -80,7 +75,7 @@ def grant(ttl: float) -> None:
     kvorum lease keep-alive 4711 --once
     """,
 )
-@_lease_argument()
+@click.argument("lease", type=LeaseId())
 @click.option("--once", is_flag=True, help="Renew once and exit.")
 def keep_alive(lease: int, once: bool) -> None:
     """Renew LEASE repeatedly until Ctrl-C.
@@ -116,14 +111,14 @@ def _print_renewal(lease: int, ttl: float) -> None:
 
 
 @lease.command(cls=Command, examples="kvorum lease revoke 4711")
-@_lease_argument()
+@click.argument("lease", type=LeaseId())
 def revoke(lease: int) -> None:
     """Revoke LEASE and delete its keys."""
     deleted = call(lambda client: client.revoke_lease(lease), str(lease))
     if settings().json:
         write_json({"lease": lease, "deleted": deleted})
     else:
-        write_line(f"lease {lease} has ended; deleted {_keys(deleted)}")
+        write_line(f"lease {lease} has ended; deleted {key_count(deleted)}")
 
 
 @lease.command(
@@ -133,7 +128,7 @@ def revoke(lease: int) -> None:
     kvorum lease info 4711 --output json
     """,
 )
-@_lease_argument()
+@click.argument("lease", type=LeaseId())
 def info(lease: int) -> None:
     """Show the remaining time and the keys of LEASE."""
     found = call(lambda client: client.lease_info(lease), str(lease))
@@ -143,7 +138,7 @@ def info(lease: int) -> None:
         write_json({**_json_lease(found), "keys": [json_field("key", key) for key in found.keys]})
         return
     left = "it is ending" if found.ending else f"{found.remaining:.0f} s are left"
-    write_line(f"lease {lease} of {found.ttl:g} s, {left}; {_keys(found.key_count)}")
+    write_line(f"lease {lease} of {found.ttl:g} s, {left}; {key_count(found.key_count)}")
     for key in found.keys:
         write_line(f"  {escape(key)}")
 
@@ -164,17 +159,22 @@ def list_leases() -> None:
     """
     found = call(lambda client: client.leases())
     if settings().json:
-        write_json({"leases": [_json_lease(one) for one in found]})
+        write_json({"leases": [_json_lease(lease_info) for lease_info in found]})
         return
     table = table_of(">LEASE", ">TTL", ">LEFT", ">KEYS", "STATE")
-    for one in found:
-        table.add_row(*lease_row(one))
+    for lease_info in found:
+        table.add_row(*lease_row(lease_info))
     print_renderables(console(settings().color), table)
 
 
 def lease_row(lease: LeaseInfo) -> tuple[str, ...]:
     """Return the table cells for a lease."""
-    state = "ending" if lease.ending else "of one key" if lease.private else "alive"
+    if lease.ending:
+        state = "ending"
+    elif lease.private:
+        state = "of one key"
+    else:
+        state = "alive"
     left = f"{lease.remaining:.0f} s"
     return str(lease.id), f"{lease.ttl:g} s", left, str(lease.key_count), state
 
@@ -188,12 +188,3 @@ def _json_lease(lease: LeaseInfo) -> dict[str, object]:
         "ending": lease.ending,
         "private": lease.private,
     }
-
-
-def _keys(count: int) -> str:
-    """Format `count` followed by "key" or "keys".
-
-    >>> _keys(1), _keys(2)
-    ('1 key', '2 keys')
-    """
-    return f"{count} key{'' if count == 1 else 's'}"

@@ -21,11 +21,7 @@ from kvorum_cli.settings import Settings, open_client
 T = TypeVar("T")
 
 Progress = Callable[[str, float, int, float], None]
-"""A callback that displays the progress of a benchmark.
-
-Its arguments are the name of the current phase (such as "warm-up"), the completed fraction of that
-phase, the number of operations so far, and the operations per second.
-"""
+"""Receives the phase, its completed fraction, the operations so far, and their rate per second."""
 
 KEY_PREFIX = b"kvorum-bench/"
 GET_SHARES = {"put": 0.0, "mixed": 0.5, "get": 1.0}
@@ -60,9 +56,6 @@ class Report:
 
     @classmethod
     def of(cls, plan: Plan, seconds: float, samples: Samples) -> Report:
-        """Build a benchmark report from `samples`, the call timings and failures recorded over
-        `seconds`.
-        """
         latencies = Counter(nanoseconds // 1000 for nanoseconds in samples.latencies_ns())
         return cls(plan, seconds, latencies, samples.failures)
 
@@ -94,7 +87,8 @@ class Report:
         assert ordered, "percentiles need a sample"
         found: list[tuple[str, float]] = []
         for name, share in PERCENTILES:
-            rank, seen = share * self.operations, 0
+            rank = share * self.operations
+            seen = 0
             for latency, count in ordered:
                 seen += count
                 if seen >= rank:
@@ -103,7 +97,6 @@ class Report:
         return [*found, ("max", ordered[-1][0] / 1000)]
 
     def as_json(self) -> dict[str, object]:
-        """Return the parameters and results of this benchmark run, for JSON output."""
         latencies = self.latencies_ms() if self.operations else []
         return {
             "operation": self.plan.operation,
@@ -161,7 +154,6 @@ async def _measure(plan: Plan, settings: Settings, progress: Progress | None) ->
 
 
 def calls_of(plan: Plan, client: AsyncClient, keys: list[bytes]) -> Iterator[Call]:
-    """Return an endless iterator of the get and put calls that the benchmark `plan` measures."""
     get_share = GET_SHARES[plan.operation]
     return prepared_calls(client.put, client.get, keys, plan.value_bytes, get_share)
 
@@ -169,10 +161,11 @@ def calls_of(plan: Plan, client: AsyncClient, keys: list[bytes]) -> Iterator[Cal
 async def _fill(
     plan: Plan, client: AsyncClient, keys: list[bytes], progress: Progress | None
 ) -> None:
-    """Write a random value to each of `keys` once, to prepare the benchmark."""
+    """Write each of `keys` once, so that the gets find values."""
     value = os.urandom(plan.value_bytes)
     calls: Iterator[Call] = map(partial, cycle([client.put]), keys, cycle([value]))
-    started, written = perf_counter_ns(), 0
+    started = perf_counter_ns()
+    written = 0
     next_report_at = started
 
     async def write() -> None:
@@ -191,9 +184,7 @@ async def _fill(
 async def _run_for(
     phase: str, seconds: float, in_flight: int, calls: Iterator[Call], progress: Progress | None
 ) -> tuple[float, Samples]:
-    """Run one phase of a benchmark with `in_flight` concurrent workers. Return the elapsed seconds,
-    and the recorded call timings and failures.
-    """
+    """Run one phase with `in_flight` workers. Return the elapsed seconds and the samples."""
     samples = Samples()
     started = perf_counter_ns()
     until = started + int(seconds * NANOSECONDS)

@@ -85,8 +85,8 @@ def lock(
         raise click.UsageError("the command is missing: kvorum lock NAME -- COMMAND")
 
     async def run(client: AsyncClient) -> int:
-        timeout, title = settings().timeout, f"the lock {name!r}"
-        wanted = client.lock(name_of(name), ttl=ttl, timeout=timeout, owner=whoami())
+        title = f"the lock {name!r}"
+        wanted = client.lock(name_of(name), ttl=ttl, timeout=settings().timeout, owner=whoami())
         where = ClusterEndpoints(settings())
         return await run_while_held(
             where.after(client, taken(wanted, title, wait=not no_wait)),
@@ -102,11 +102,7 @@ def lock(
 
 @asynccontextmanager
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
-    """Hold `wanted`, a lock or an election's leadership, during an `async with` block.
-
-    If another client holds `wanted`, wait for its release. If `wait` is false or the wait times
-    out, end the CLI command with an error by raising `Stop`.
-    """
+    """Hold `wanted` during the block. Raise Stop if it is busy and `wait` is false or times out."""
 
     async def report_holder() -> None:
         await asyncio.sleep(QUIET_SECONDS)
@@ -133,27 +129,18 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
 
 
 async def _holder(lock: Lock) -> str:
-    """Return the text that identifies the current holder of `lock`, for use in a message. Return
-    "another client" if the lock is free or its holder stored no text.
-    """
+    """Describe the current holder of `lock` for a message."""
     holder = await lock.holder()
     return escape(holder.value) if holder is not None and holder.value else "another client"
 
 
 def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    """Return the environment variables for a command that holds a lock or processes a queue job.
-
-    `held` is that lock or job. The variables contain its fencing token and the cluster's connection
-    settings.
-    """
+    """Return the variables for a command: the fences of `held`, and the cluster's settings."""
     return {TOKEN_VARIABLE: str(held.token), **fence_variables(held.fence), **where.variables}
 
 
 def whoami(process: int | None = None) -> str:
-    """Return ``user@host, process PID`` for the current user and machine.
-
-    `process` is the PID to show. It defaults to the PID of the current process.
-    """
+    """Return ``user@host, process PID``, by default for this process."""
     try:
         user = getpass.getuser()
     except (KeyError, OSError):  # in a container, the UID may have no user name

@@ -33,15 +33,16 @@ def list_locks(name: str | None) -> None:
     """
     found = call(lambda client: client.locks(None if name is None else name_of(name)), name or "")
     if settings().json:
-        write_json({"locks": [_json(one) for one in found]})
+        write_json({"locks": [_json(info) for info in found]})
         return
     table = table_of("KIND", "NAME", "STATE", ">TOKEN", ">AGE", "OWNER")
     # Wrap long text, so that a narrow terminal never truncates a token.
     for column in (table.columns[1], table.columns[-1]):
-        column.no_wrap, column.overflow = False, "fold"
-    for one in found:
-        kind = f"{one.mode} lock" if one.mode else one.kind
-        cells = kind, escape(one.name), one.state, str(one.token), _age(one), _owner(one)
+        column.no_wrap = False
+        column.overflow = "fold"
+    for info in found:
+        kind = f"{info.mode} lock" if info.mode else info.kind
+        cells = kind, escape(info.name), info.state, str(info.token), _age(info), _owner(info)
         table.add_row(*map(Text, cells))
     print_renderables(console(settings().color), table)
 
@@ -77,5 +78,7 @@ def _age(info: LockInfo) -> str:
 
 
 def _owner(info: LockInfo) -> str:
+    if not info.owner:
+        return "-"
     rest = "..." if len(info.owner) > SHOWN_OWNER_BYTES else ""
-    return escape(info.owner[:SHOWN_OWNER_BYTES]) + rest or "-"
+    return escape(info.owner[:SHOWN_OWNER_BYTES]) + rest

@@ -13,7 +13,6 @@ import asyncio
 import difflib
 import sys
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 import click
 
@@ -38,9 +37,6 @@ from kvorum_cli.views.table import (
     print_renderables,
 )
 from kvorum_proto.levels import EXPECTED_FIRST_LEVEL
-
-T = TypeVar("T")
-
 
 POLL_SECONDS = 0.2
 STATUS_SECONDS_MAX = 2.0
@@ -183,7 +179,8 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
 
     async def run(client: AsyncClient) -> None:
         old = await _find(client, name)
-        newcomer, target = new_name or name, address or old.address
+        newcomer = new_name or name
+        target = address or old.address
         await client.replace_member(name, new_name=newcomer, address=target)
         membership = await client.membership()
         _print_start_command(newcomer, target, membership, {"replaced": name, "by": newcomer})
@@ -226,8 +223,8 @@ def remove(name: str, wait: bool) -> None:
     async def run(client: AsyncClient) -> None:
         await _find(client, name, expected=True)
         membership = await client.membership()
-        is_expected = name in {one.name for one in membership.expected}
-        is_member = name in {one.name for one in membership.members}
+        is_expected = name in {node.name for node in membership.expected}
+        is_member = name in {node.name for node in membership.members}
         if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
             raise Stop(
                 Exit.REFUSED,
@@ -299,7 +296,7 @@ def transfer(name: str, group: int | None, wait: bool) -> None:
     async def run(client: AsyncClient) -> list[int]:
         await _find(client, name)
         membership = await client.membership()
-        voting = [one.group for one in membership.groups if name in one.voters]
+        voting = [layout.group for layout in membership.groups if name in layout.voters]
         if group is not None and group not in voting:
             raise Stop(
                 Exit.REFUSED,
@@ -341,10 +338,10 @@ def move(name: str, address: str) -> None:
 async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Member:
     """Return the member called `name`. Raise Stop with the closest names if there is none."""
     membership = await client.membership()
-    present = {one.name: one for one in membership.members}
+    present = {node.name: node for node in membership.members}
     if name in present:
         return present[name]
-    expected_members = {one.name: one for one in membership.expected}
+    expected_members = {node.name: node for node in membership.expected}
     if expected and name in expected_members:
         return Member(0, name, expected_members[name].address)
     if name in expected_members:
@@ -381,25 +378,27 @@ def _check_address(address: str) -> None:
 # --- Output ---
 
 
-def _print_result(answer: dict[str, object], line: str) -> None:
+def _print_result(fields: dict[str, object], line: str) -> None:
     if settings().json:
-        write_json(answer)
+        write_json(fields)
     else:
         write_line(line)
     sys.stdout.flush()  # the caller may need this output before the wait below can end
 
 
 def _print_start_command(
-    name: str, address: str, membership: Membership, answer: dict[str, object]
+    name: str, address: str, membership: Membership, fields: dict[str, object]
 ) -> None:
-    members = [one.address for one in membership.members if not one.leaving and one.name != name]
+    members = [
+        node.address for node in membership.members if not node.leaving and node.name != name
+    ]
     join = as_typed(",".join(members))
     command = f"kvorum-server --name {as_typed(name)} --listen {as_typed(address)} --join {join}"
     if any(tls_paths(settings()).values()):
         files = f"--tls-certificate {as_typed(name)}.pem --tls-key {as_typed(name)}.key"
         command += f" {files} --tls-ca ca.pem"
     _print_result(
-        {**answer, "start": command},
+        {**fields, "start": command},
         f"{name} may join; start it with an empty --data directory:\n  {command}",
     )
 
@@ -409,7 +408,7 @@ def _print_start_command(
 
 def remaining_to_join(membership: Membership, name: str) -> str:
     """Describe the steps left until the node `name` has joined; return "" if there are none."""
-    if any(one.name == name for one in membership.expected):
+    if any(node.name == name for node in membership.expected):
         return f"{name} to be started"
     return remaining_to_converge(membership)
 
@@ -419,14 +418,12 @@ def remaining_to_converge(membership: Membership) -> str:
     unsettled = sum(not group.settled for group in membership.groups)
     if unsettled:
         return f"{unsettled} of {len(membership.groups)} groups to change"
-    leaving = [one.name for one in membership.members if one.leaving]
+    leaving = [node.name for node in membership.members if node.leaving]
     return f"{_list(leaving)} to leave" if leaving else ""
 
 
 def remaining_to_drain(membership: Membership, name: str) -> str:
-    """Describe how many partitions must still move before the member `name` stores none. Return ""
-    if no moves remain.
-    """
+    """Describe how many partitions must still move off `name`, or return "" if none."""
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     held = sum(name in group.voters or not group.settled for group in partitions)
     return f"{held} of {len(partitions)} partitions to move" if held else ""
@@ -445,10 +442,7 @@ async def await_change(
 
 
 async def _reasons(client: AsyncClient) -> str:
-    """Return why the membership changes have not finished yet, as one line of text.
-
-    The message lists the reason that the leader of each affected Raft group reports.
-    """
+    """Return the group leaders' reasons why their membership changes have not finished."""
     status = await client.cluster_status(timeout=STATUS_SECONDS_MAX)
     reasons = {
         f"group {group.group}: {group.waiting}"
@@ -460,9 +454,7 @@ async def _reasons(client: AsyncClient) -> str:
 
 
 async def _await_leader(client: AsyncClient, name: str, groups: list[int]) -> None:
-    """Wait until the node `name` leads all Raft `groups`. Retry the leadership transfers until the
-    command's timeout.
-    """
+    """Retry the leadership transfers until `name` leads all `groups`, or the timeout expires."""
     line = ProgressLine()
     loop = asyncio.get_running_loop()
     deadline = loop.time() + settings().timeout_seconds
@@ -493,11 +485,7 @@ async def _groups_with_other_leader(client: AsyncClient, name: str, groups: list
 
 
 class ProgressLine:
-    """Shows a progress message on standard error.
-
-    On a terminal, each new message overwrites the previous one. Otherwise, each new message is
-    printed on its own line.
-    """
+    """A message on standard error. On a terminal, each one overwrites the previous one."""
 
     def __init__(self) -> None:
         self._shown = ""

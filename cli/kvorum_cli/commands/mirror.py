@@ -145,9 +145,7 @@ def _unescaped(word: str) -> bytes:
 
 
 def _side_of(name: str, options: Mapping[str, Any]) -> Side:
-    """Return the connection settings of the mirror's source or destination cluster. `name` is
-    "source" or "destination". Prompt for the password if necessary.
-    """
+    """Return the settings of the "source" or "destination". Prompt for a password if necessary."""
     try:
         scheme, endpoints = parse_endpoints(options[name])
     except ValueError as error:
@@ -161,10 +159,13 @@ def _side_of(name: str, options: Mapping[str, Any]) -> Side:
         raise click.UsageError(
             f"the TLS options of the {name} cluster are invalid: {error}"
         ) from None
-    user, file, password = options[f"{name}_user"], options[f"{name}_password_file"], None
+    user = options[f"{name}_user"]
+    file = options[f"{name}_password_file"]
+    password = None
     if user:
         prompt = f"Password of {user} in the {name}"
-        password = read_password(file and str(file), f"--{name}-password-file", prompt)
+        path = None if file is None else str(file)
+        password = read_password(path, f"--{name}-password-file", prompt)
     elif user is not None or file is not None:
         raise click.UsageError(f"a password login requires a user name in --{name}-user")
     return Side(name, scheme, endpoints, settings().timeout_seconds, tls, user, password)
@@ -172,19 +173,20 @@ def _side_of(name: str, options: Mapping[str, Any]) -> Side:
 
 def print_comparison(counts: Counter[str], examples: list[Pair], *, as_json: bool) -> None:
     """Print the result of ``--verify``. Raise Stop if any key differs."""
-    differing = counts.total() - counts[""]
+    equal = counts[""]  # the keys without a difference
+    differing = counts.total() - equal
     if as_json:
         listed = [
             {**json_field("key", pair.source.key), "difference": pair.difference}
             for pair in examples
         ]
         numbers = {kind: counts[kind] for kind in DIFFERENCES}
-        write_json({"equal": counts[""], **numbers, "examples": listed})
+        write_json({"equal": equal, **numbers, "examples": listed})
     elif differing:
         for pair in examples:
             write_line(f"{pair.difference}\t{escape(pair.source.key)}")
     else:
-        write_line(f"equal: {counts['']} keys")
+        write_line(f"equal: {equal} keys")
     if differing:
         raise Stop(
             Exit.CONFLICT,

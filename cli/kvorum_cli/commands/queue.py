@@ -35,6 +35,7 @@ from kvorum_cli.settings import (
 )
 from kvorum_cli.views.output import (
     as_typed,
+    counted,
     escape,
     json_field,
     name_of,
@@ -155,7 +156,7 @@ async def _work(
     wait_children: bool,
     deliveries_max: int | None,
 ) -> int:
-    """Run `command` for `job`, an item taken from a queue, with its value on standard input."""
+    """Run `command` with the job's value on standard input."""
     where = ClusterEndpoints(settings())
     subject = f"the job of {name!r}"
 
@@ -318,7 +319,8 @@ def clear(name: str, state: JobState | None, yes: bool) -> None:
     Asks for confirmation, because 'kvorum revert' cannot bring jobs back.
     """
     if not yes:
-        confirm(f"Delete all {state + ' ' if state else ''}jobs of {as_typed(name)}?")
+        jobs = f"{state} jobs" if state else "jobs"
+        confirm(f"Delete all {jobs} of {as_typed(name)}?")
     _report("removed", call(lambda client: client.queue(name_of(name)).clear(state), name))
 
 
@@ -326,4 +328,4 @@ def _report(action: str, count: int) -> None:
     if settings().json:
         write_json({action: count})
     else:
-        write_line(f"{action} {count} {'job' if count == 1 else 'jobs'}")
+        write_line(f"{action} {counted(count, 'job')}")

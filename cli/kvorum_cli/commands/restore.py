@@ -43,9 +43,7 @@ SERVER_PREFIX = "kvorum-server: "
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The restore options that apply to every node. None selects the default of ``kvorum-server
-    restore``.
-    """
+    """The options for every node. None selects the default of ``kvorum-server restore``."""
 
     file: Path
     stream: BinaryIO | None = None
@@ -149,7 +147,9 @@ def restore_here(
     names = tuple(node.name for node in manifest.nodes)
     # A revision from the clock is higher in every later restore, so no fencing token is reused.
     warnings = tuple(
-        one for one in restored.warnings if not (starts_at_clock and "--revision-min" in one)
+        warning
+        for warning in restored.warnings
+        if not (starts_at_clock and "--revision-min" in warning)
     )
     return replace(restored, names=names, items=restored.file_items, warnings=warnings)
 
@@ -162,7 +162,8 @@ def check_empty(data: Path) -> None:
 
 def _header(options: Options) -> BackupHeader:
     """Read and validate the backup header. Raise Stop if it is invalid."""
-    file, stream = options.file, options.stream
+    file = options.file
+    stream = options.stream
     try:
         with contextlib.nullcontext(stream) if stream else file.open("rb") as opened:
             return BackupReader(opened, input_name(file)).header
@@ -194,7 +195,7 @@ def _run(
         command += ["--write-quorum", str(options.write_quorum)]
     if options.without_users:
         command.append("--without-users")
-    command += [f"--limit={one}" for one in options.limits]
+    command += [f"--limit={limit}" for limit in options.limits]
     command += ["--", "-" if options.stream else str(options.file.absolute())]
     last: dict[str, object] = {}
     with subprocess.Popen(
@@ -223,9 +224,7 @@ def _run(
 
 
 def _stop(code: int, stderr_text: str) -> Stop:
-    """Return the `Stop` error for a ``kvorum-server restore`` process that exited with `code` and
-    printed `stderr_text`. An unexpected exit code or output is reported as a bug.
-    """
+    """Convert a failure of ``kvorum-server restore``. Unexpected output is reported as a bug."""
     line = stderr_text.strip().removeprefix(SERVER_PREFIX)
     if code == USAGE_CODE:
         return Stop(Exit.USAGE, line)
@@ -237,7 +236,8 @@ def _stop(code: int, stderr_text: str) -> Stop:
 def _restored(name: str, result: object, stderr_text: str) -> Restored:
     assert isinstance(result, dict), "the last line contains the result"
     revisions = {int(group): int(revision) for group, revision in result["revisions"].items()}
-    items, file_items = int(result["items"]), int(result["file_items"])
+    items = int(result["items"])
+    file_items = int(result["file_items"])
     warnings = tuple(
         line.removeprefix(SERVER_PREFIX)
         for line in stderr_text.splitlines()

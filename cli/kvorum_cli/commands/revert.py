@@ -16,7 +16,7 @@ from typing import BinaryIO
 import click
 
 from kvorum import AsyncClient, PartlyReverted, Revert, RevertConflict
-from kvorum_cli.commands.kv import Point
+from kvorum_cli.commands.kv import Point, optional_bytes
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
@@ -87,7 +87,7 @@ def revert(
     after the preview is not overwritten; without --skip-conflicts, the exit code is then 3. GLOB
     must match the whole key. TIME is, for example, '10m ago', 'yesterday 17:00' or ISO 8601.
     """
-    ranges = (key is not None) + (prefix is not None) + everything
+    ranges = [key is not None, prefix is not None, everything].count(True)
     if ranges > 1 or not (ranges or match):
         raise click.UsageError("give either KEY, --prefix or --everything")
     if "" in (key, prefix):
@@ -97,8 +97,9 @@ def revert(
             "--with-ttl requires the cluster's history, so it cannot be combined with "
             "--from-backup; omit --with-ttl; keys with a TTL are then skipped"
         )
-    name, stem = (None if word is None else os.fsencode(word) for word in (key, prefix))
-    patterns = [os.fsencode(one) for one in match]
+    name = optional_bytes(key)
+    stem = optional_bytes(prefix)
+    patterns = [os.fsencode(pattern) for pattern in match]
     with (
         _backup_source(from_backup, to, before) as source,
         progress_bar("comparing", in_bytes=isinstance(source, str)) as show,
@@ -134,17 +135,17 @@ def _backup_source(
     source: str | None, to: int | datetime | None, before: int | datetime | None
 ) -> Iterator[str | BinaryIO | None]:
     """Validate the target, and yield the archive or the open backup that holds it, if any."""
-    points = (to is not None) + (before is not None)
+    points = [point for point in (to, before) if point is not None]
     if source is not None and is_archive(source):
         # The latest state of an archive usually contains the mistake.
         point = before if to is None else to
-        if points > 1 or not isinstance(point, datetime):
+        if len(points) > 1 or not isinstance(point, datetime):
             problem = "with an archive, give either --to or --before with a time"
             if isinstance(point, int):
                 problem += revision_hint(point)
             raise click.UsageError(problem)
         yield source
-    elif points + (source is not None) != 1:
+    elif len(points) != (1 if source is None else 0):  # a single backup is itself the target
         hint = f"; {source} is not an archive" if source else ""
         raise click.UsageError(f"give either --to, --before or --from-backup{hint}")
     else:
@@ -154,7 +155,8 @@ def _backup_source(
 
 def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool, yes: bool) -> None:
     """Preview `plan`, confirm it, apply it and report the result."""
-    must_ask, as_json = plan.writes and not (dry_run or yes), settings().json
+    must_ask = plan.writes > 0 and not (dry_run or yes)
+    as_json = settings().json
     if must_ask or not as_json:
         if plan.source:
             write_note(f"read from {plan.source}")
@@ -167,7 +169,8 @@ def _carry_out(plan: Revert, *, skip_conflicts: bool, diff: bool, dry_run: bool,
         confirm("Revert these keys?")
     conflict = _apply(plan, skip_conflicts) if plan.writes and not dry_run else None
     is_partial = isinstance(conflict, PartlyReverted)
-    written = 0 if dry_run or (conflict and not is_partial) else plan.writes - len(plan.conflicts)
+    was_rejected = conflict is not None and not is_partial
+    written = 0 if dry_run or was_rejected else plan.writes - len(plan.conflicts)
     if as_json:
         _write_json(plan, dry_run, written, diff)
     else:
@@ -187,16 +190,17 @@ async def _unmatched(
         return [] if await kv.get(key) else [key]
     if prefix and not await kv.count(prefix=prefix):
         return [prefix]
-    return [
-        one
-        for one in patterns
-        if not [item async for item in kv.scan(prefix=prefix, match=one, limit=1, keys_only=True)]
-    ]
+    unmatched = []
+    for pattern in patterns:
+        matching = kv.scan(prefix=prefix, match=pattern, limit=1, keys_only=True)
+        if not [item async for item in matching]:
+            unmatched.append(pattern)
+    return unmatched
 
 
 def _diff(current: bytes | None, wanted: bytes | None, restores_ttls: bool) -> Iterator[str]:
     """Yield a unified diff without its header. Binary and very long values show their size."""
-    sides = [[] if one is None else one.split(b"\n") for one in (current, wanted)]
+    sides = [[] if value is None else value.split(b"\n") for value in (current, wanted)]
     if max(map(len, sides)) > DIFF_LINES_MAX or b"\0" in (current or b"") + (wanted or b""):
         for sign, value in (("-", current), ("+", wanted)):
             if value is not None:
@@ -211,7 +215,7 @@ def _diff(current: bytes | None, wanted: bytes | None, restores_ttls: bool) -> I
 def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str], None]) -> None:
     deletes = (step for step in plan.steps() if step.action == "delete")
     others = (step for step in plan.steps() if step.action != "delete")
-    # Scripts read two columns.
+    # Scripts expect two columns, so the authors appear only in output for people.
     authors = plan.authors if diff or sys.stdout.isatty() else {}
     for step in islice(chain(deletes, others), limit):
         author = f"\t{escape(authors[step.key].encode())}" if step.key in authors else ""
@@ -271,7 +275,7 @@ def _apply(plan: Revert, skip_conflicts: bool) -> RevertConflict | None:
 def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
     """Write one object, without holding all its keys in memory."""
     summary = {
-        "time": plan.time and plan.time.isoformat(),
+        "time": plan.time.isoformat() if plan.time else None,
         "target": plan.target,
         "source": plan.source,
         **{name: getattr(plan, name) for name in ("restored", "changed", "deleted", "skipped")},
@@ -282,6 +286,7 @@ def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
         "warnings": plan.warnings,
         "conflicts": [json_field("key", key) for key in plan.conflicts],
     }
+    # Omit the closing brace, so that the keys can follow as they are computed.
     sys.stdout.write(json.dumps(summary, ensure_ascii=False)[:-1] + ', "keys": [')
     for index, step in enumerate(plan.steps()):
         fields = {"action": step.action, **json_field("key", step.key)}
@@ -289,6 +294,7 @@ def _write_json(plan: Revert, dry_run: bool, written: int, diff: bool) -> None:
             fields["author"] = plan.authors[step.key]
         if diff:
             for name, value in (("value", step.value), ("replaced", plan.replaced(step))):
-                fields |= {} if value is None else json_field(name, value)
+                if value is not None:
+                    fields |= json_field(name, value)
         sys.stdout.write(("," if index else "") + "\n" + json.dumps(fields, ensure_ascii=False))
     write_line("]}")

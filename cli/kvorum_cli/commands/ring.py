@@ -94,18 +94,19 @@ def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
     """Return the output of ``kvorum ring``: a summary line, a node table and a partition table."""
     has_zones = any(node.zone for node in view.nodes)
     has_weights = any(node.weight != 1 for node in view.nodes)
-    columns = [*NODE_COLUMNS, *(["ZONE"] * has_zones), *([">WEIGHT"] * has_weights)]
-    nodes = [
-        (
-            node.name,
-            str(node.replicas),
-            str(node.leaders),
-            f"{node.keys:.0%}",
-            *([node.zone or "-"] * has_zones),
-            *([str(node.weight)] * has_weights),
-        )
-        for node in view.nodes
-    ]
+    columns = list(NODE_COLUMNS)
+    if has_zones:
+        columns.append("ZONE")
+    if has_weights:
+        columns.append(">WEIGHT")
+    nodes = []
+    for node in view.nodes:
+        row = [node.name, str(node.replicas), str(node.leaders), f"{node.keys:.0%}"]
+        if has_zones:
+            row.append(node.zone or "-")
+        if has_weights:
+            row.append(str(node.weight))
+        nodes.append(row)
     partitions = [
         (str(part.group), part.tokens, part.leader or "none", " ".join(part.replicas))
         for part in view.partitions
@@ -119,9 +120,6 @@ def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
 
 
 def json_ring(view: RingView) -> dict[str, object]:
-    """Return the JSON output of ``kvorum ring``, the command that shows which nodes store each
-    partition of the cluster.
-    """
     return {
         "nodes": [dataclasses.asdict(node) for node in view.nodes],
         "partitions": list(map(json_partition, view.partitions)),

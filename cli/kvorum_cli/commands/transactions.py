@@ -5,8 +5,7 @@ blocks others and for how long. No operator action is needed: the cluster finish
 once its client decides or its timeout expires.
 
 There is deliberately no command to force an outcome, because the client may already have received a
-commit confirmation. One of a transaction's Raft groups, called its primary, records whether the
-transaction committed. ``resolve`` queries that group.
+commit confirmation. ``resolve`` queries the transaction's primary.
 """
 
 from __future__ import annotations
@@ -48,11 +47,11 @@ def list_transactions() -> None:
     """
     found = call(lambda client: client.transactions())
     if settings().json:
-        write_json({"transactions": [asdict(one) for one in found]})
+        write_json({"transactions": [asdict(info) for info in found]})
         return
     table = table_of("ID", "STATE", ">AGE", ">LOCKS", "GROUPS", "NEXT")
-    for one in found:
-        table.add_row(*transaction_row(one))
+    for info in found:
+        table.add_row(*transaction_row(info))
     print_renderables(console(settings().color), table)
 
 
@@ -64,11 +63,9 @@ def transaction_row(info: TransactionInfo) -> tuple[str, ...]:
 
 
 def next_step(info: TransactionInfo) -> str:
-    """Return a phrase for the user that states what will happen next to an unfinished transaction.
-
-    An example is "group 2 will write and unlock".
-    """
-    groups = f"group{'s' * (len(info.groups) > 1)} {' and '.join(map(str, info.groups))}"
+    """Describe what happens next, such as "group 2 will write and unlock"."""
+    noun = "groups" if len(info.groups) > 1 else "group"
+    groups = f"{noun} {' and '.join(map(str, info.groups))}"
     match info.outcome:
         case "committed":
             return f"{groups} will write and unlock"
@@ -135,9 +132,7 @@ def resolve(transaction: str) -> None:
 
 
 def conclusion(outcome: str, info: TransactionInfo | None) -> str:
-    """Return a one-line message that explains whether a transaction is committed, aborted or
-    pending, or too old for its outcome to be stored.
-    """
+    """Explain `outcome` in one line. `info` is None if the transaction holds no locks."""
     match outcome:
         case "committed":
             return "committed: its writes will be visible in all partitions shortly"
@@ -152,10 +147,8 @@ def conclusion(outcome: str, info: TransactionInfo | None) -> str:
 
 
 def chosen(found: Sequence[TransactionInfo], beginning: str) -> TransactionInfo | None:
-    """Return the transaction whose ID has the prefix `beginning`, or None if there is none. `found`
-    is the list to search. Raise Stop if several transactions match.
-    """
-    matching = [one for one in found if one.id.startswith(beginning)]
+    """Return the transaction whose ID starts with `beginning`. Raise Stop if several do."""
+    matching = [info for info in found if info.id.startswith(beginning)]
     if len(matching) > 1:
         raise Stop(
             Exit.USAGE,

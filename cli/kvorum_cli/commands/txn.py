@@ -29,7 +29,6 @@ from kvorum import (
     Txn,
     TxnResult,
 )
-from kvorum import TxnResult as Result
 from kvorum_cli.commands.kv import STANDARD_INPUT, item_line, read_file
 from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 from kvorum_cli.exits import Exit, Stop
@@ -115,11 +114,7 @@ def txn(file: str, holding: list[Fence] | None) -> None:
 
 
 def text_of(data: bytes, name: str) -> str:
-    """Decode `data`, the input of ``kvorum txn``, as UTF-8. If some bytes are not valid UTF-8,
-    print a warning and preserve them as surrogate escapes.
-
-    `name` identifies the input in the warning.
-    """
+    """Decode `data`. Keep invalid bytes as surrogate escapes, with a warning that cites `name`."""
     try:
         return decode_text(data)
     except ValueError as error:
@@ -132,50 +127,48 @@ def text_of(data: bytes, name: str) -> str:
 
 
 def operations_that_ran(program: Txn, result: TxnResult) -> Sequence[Operation]:
-    """Return a txn's ``then`` operations if its conditions held, and otherwise its ``else``
-    operations. Each returned operation has one result.
-    """
     branch = program.then if result.succeeded else program.otherwise
     assert len(branch) == len(result.results), "an operation of a txn has one result"
     return branch
 
 
 def result_lines(program: Txn, result: TxnResult) -> Iterator[str]:
-    """Yield the lines that report `result`: first whether the ``then`` or the ``else`` branch of
-    `program` ran, followed by one or more lines per operation.
-    """
+    """Yield the name of the branch that ran, and then the result of each operation."""
     branch = "then" if result.succeeded else "else"
-    yield f"{branch}, {f'revision {result.revision}' if result.revision else 'as a transaction'}"
-    for operation, answer in zip(operations_that_ran(program, result), result.results, strict=True):
-        for line in _operation_lines(operation, answer):
+    commit = f"revision {result.revision}" if result.revision else "as a transaction"
+    yield f"{branch}, {commit}"
+    for operation, outcome in zip(
+        operations_that_ran(program, result), result.results, strict=True
+    ):
+        for line in _operation_lines(operation, outcome):
             yield f"  {line}"
 
 
-def _operation_lines(operation: Operation, answer: OperationResult) -> Iterator[str]:
+def _operation_lines(operation: Operation, outcome: OperationResult) -> Iterator[str]:
     title = describe(operation)
-    match answer:
+    match outcome:
         case PutResult():
             yield title
         case DeleteResult():
-            yield title if answer.deleted else f"{title}: not found"
+            yield title if outcome.deleted else f"{title}: not found"
         case DeleteRangeResult():
-            yield f"{title}: {answer.deleted} deleted"
+            yield f"{title}: {outcome.deleted} deleted"
         case ScanResult():
-            yield f"{title}: {answer.count}{' and more' if answer.more else ''}"
-            assert isinstance(operation, Scan), "a scan answers a scan"
-            for item in answer.items:
+            yield f"{title}: {outcome.count}{' and more' if outcome.more else ''}"
+            assert isinstance(operation, Scan), "a result has the type of its operation"
+            for item in outcome.items:
                 yield f"  {item_line(item, keys_only=operation.keys_only)}"
-        case Result():
-            assert isinstance(operation, Txn), "a txn answers a txn"
-            nested = result_lines(operation, answer)
+        case TxnResult():
+            assert isinstance(operation, Txn), "a result has the type of its operation"
+            nested = result_lines(operation, outcome)
             yield f"{title}: {next(nested)}"
             yield from nested
         case Item():
-            yield f"{title}: {escape(answer.value)}"
+            yield f"{title}: {escape(outcome.value)}"
         case None:
             yield f"{title}: not found"
         case _:
-            yield f"{title}: {answer}"
+            yield f"{title}: {outcome}"
 
 
 def describe(operation: Operation) -> str:
@@ -207,39 +200,38 @@ def _shown(key: str | bytes) -> str:
 
 
 def json_result(program: Txn, result: TxnResult) -> dict[str, object]:
-    """Return the result of ``kvorum txn`` for JSON output, including each operation's result."""
     return {
         "succeeded": result.succeeded,
         "revision": result.revision,
         "results": [
             {
                 "operation": describe(operation).partition(" ")[0],
-                **_json_operation_result(operation, answer),
+                **_json_operation_result(operation, outcome),
             }
-            for operation, answer in zip(
+            for operation, outcome in zip(
                 operations_that_ran(program, result), result.results, strict=True
             )
         ],
     }
 
 
-def _json_operation_result(operation: Operation, answer: OperationResult) -> dict[str, object]:
-    match answer:
+def _json_operation_result(operation: Operation, outcome: OperationResult) -> dict[str, object]:
+    match outcome:
         case PutResult():
-            return {"revision": answer.revision}
+            return {"revision": outcome.revision}
         case DeleteResult() | DeleteRangeResult():
-            return {"deleted": int(answer.deleted)}
+            return {"deleted": int(outcome.deleted)}
         case ScanResult():
-            assert isinstance(operation, Scan), "a scan answers a scan"
-            items = [json_item(item, keys_only=operation.keys_only) for item in answer.items]
-            more = json_field("next_key", answer.next_key) if answer.more else {}
-            return {"items": items, "count": answer.count, **more}
-        case Result():
-            assert isinstance(operation, Txn), "a txn answers a txn"
-            return json_result(operation, answer)
+            assert isinstance(operation, Scan), "a result has the type of its operation"
+            items = [json_item(item, keys_only=operation.keys_only) for item in outcome.items]
+            more = json_field("next_key", outcome.next_key) if outcome.more else {}
+            return {"items": items, "count": outcome.count, **more}
+        case TxnResult():
+            assert isinstance(operation, Txn), "a result has the type of its operation"
+            return json_result(operation, outcome)
         case Item():
-            return {"item": json_item(answer)}
+            return {"item": json_item(outcome)}
         case None:
             return {"item": None}
         case _:
-            return {"value": answer}
+            return {"value": outcome}

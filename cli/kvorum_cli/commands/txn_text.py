@@ -53,17 +53,14 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 DEPTH_MAX: Final = 32
 LINES_MAX: Final = 100_000
 WORDS_MAX: Final = 20
-"""The maximum number of words that are parsed on one input line; the rest are ignored.
-
-Every valid statement is shorter, so a line with too many words still causes a syntax error.
-"""
+"""The rest of a line is ignored. Valid statements are shorter, so it still causes an error."""
 
 Warn = Callable[[int, str], object]
 """Receives the line number and the text of a warning."""
 
 
 class TxnSyntaxError(ValueError):
-    """A syntax error in the input of ``kvorum txn``. `line` is the line number, starting at 1."""
+    """A syntax error. `line` starts at 1."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -79,31 +76,28 @@ class Word:
 
     @property
     def keyword(self) -> str:
-        """The word's text, or "" if it was quoted, because a quoted word is never a keyword."""
+        """The text, or "" if the word was quoted."""
         return "" if self.quoted else self.text
 
     @property
     def data(self) -> bytes:
-        """This token of the ``kvorum txn`` input, encoded as bytes for use as a key or value."""
+        """The word as a key or value."""
         return self.text.encode(errors="surrogateescape")
 
 
 @dataclass(slots=True)
 class Statement:
-    """One line of ``kvorum txn`` input: its number, and the words that are not parsed yet."""
+    """One input line: its number, and the words that are not parsed yet."""
 
     line: int
     words: list[Word]
     warn: Warn
 
     def error(self, message: str) -> TxnSyntaxError:
-        """Return a `TxnSyntaxError` with `message` and this statement's line number."""
         return TxnSyntaxError(self.line, message)
 
     def take(self, what: str) -> Word:
-        """Consume and return the next word of this input line. If no word is left, raise a syntax
-        error. `what` is a description of the expected word, for the error message.
-        """
+        """Consume the next word. `what` describes it in the error if the line has ended."""
         if not self.words:
             raise self.error(f"incomplete statement: {what} is missing at the end of the line")
         return self.words.pop(0)
@@ -116,14 +110,13 @@ class Statement:
         return False
 
     def take_integer(self, what: str) -> int:
-        """Consume the next word and return it as an integer."""
         word = self.take(what)
         if not _INTEGER.fullmatch(word.keyword):
             raise self.error(f"{what} is {word.text!r}, but must be an integer")
         return int(word.text)
 
     def take_ttl(self) -> float:
-        """Consume the next word and return it as a TTL in seconds."""
+        """Consume a duration, and return it in seconds."""
         text = self.take("the ttl").text
         try:
             ttl = parse_seconds(text)
@@ -134,7 +127,7 @@ class Statement:
         return ttl
 
     def end(self) -> None:
-        """Raise a syntax error if this input line still has unparsed words."""
+        """Raise a syntax error if any words remain."""
         if self.words:
             raise self.error(
                 f"the word {self.words[0].text!r} is not expected after the end of the statement; "
@@ -144,7 +137,7 @@ class Statement:
 
 @dataclass(slots=True)
 class _Draft:
-    """The conditions and operations parsed so far from the input of ``kvorum txn``."""
+    """A txn whose lines are still being parsed."""
 
     line: int
     heading: str = ""
@@ -160,8 +153,7 @@ class _Draft:
 
 
 def parse(text: str, warn: Warn = lambda _line, _text: None) -> Txn:
-    """Parse `text`, the input of ``kvorum txn``, into conditions and operations. Raise
-    TxnSyntaxError if it is invalid. Call `warn` for valid input that is probably a mistake.
+    """Parse `text`. Call `warn` for valid input that is probably a mistake.
 
     >>> txn = parse('''
     ... when
@@ -216,7 +208,7 @@ def _statements(text: str, warn: Warn) -> Iterator[Statement]:
     for number, line in enumerate(text.split("\n"), 1):
         words = list(islice(_words(number, line), WORDS_MAX))
         bare = [word.keyword for word in words]
-        if any(one.startswith("'") for one in bare) and any(one.endswith("'") for one in bare):
+        if any(word.startswith("'") for word in bare) and any(word.endswith("'") for word in bare):
             warn(number, "single quotes become part of the key or value; quote with double quotes")
         if words:
             yield Statement(number, words, warn)
@@ -351,7 +343,8 @@ def _operation(statement: Statement) -> Operation:
 
 
 def _put(statement: Statement) -> Operation:
-    key, value = statement.take("the key").data, statement.take("the value").data
+    key = statement.take("the key").data
+    value = statement.take("the value").data
     if statement.take_keyword("lease"):
         return Put(key, value, lease=statement.take_integer("the lease"))
     ttl = statement.take_ttl() if statement.take_keyword("ttl") else None
@@ -359,10 +352,7 @@ def _put(statement: Statement) -> Operation:
 
 
 def _range(statement: Statement) -> tuple[bytes | None, bytes | None, bytes | None] | None:
-    """Parse ``prefix KEY`` or ``from KEY [to KEY]`` from the next words of `statement`.
-
-    Return `(start, end, prefix)`, or None if the next word is neither keyword.
-    """
+    """Parse ``prefix KEY`` or ``from KEY [to KEY]`` into `(start, end, prefix)`, if present."""
     if statement.take_keyword("prefix"):
         return None, None, statement.take("the prefix").data
     if statement.take_keyword("from"):

@@ -45,7 +45,9 @@ class UndoHint:
             events = await client.history(
                 prefix=self.prefix, since=self.point + MICROSECOND, limit=0
             )
-            deleted, put_times = set(), []
+            # The events are newest first, so `point` ends before the oldest delete.
+            deleted = set()
+            put_times = []
             for event in events:
                 if event.time and event.kind == "delete":
                     deleted.add(event.key)
@@ -61,17 +63,26 @@ class UndoHint:
             return
         target = self.point.isoformat() if isinstance(self.point, datetime) else str(self.point)
         words = ["--prefix", os.fsdecode(self.prefix)] if self.prefix else ["--everything"]
-        words += [*self.options, *(["--with-ttl"] if self.restores_ttls else []), "--to", target]
+        words += self.options
+        if self.restores_ttls:
+            words.append("--with-ttl")
+        words += ["--to", target]
         chosen = settings()
+        # Name a namespace from the environment too, because the command may run in another shell.
         chosen = replace(chosen, namespace=chosen.namespace_or_default or chosen.namespace)
         for field in CONNECTION:
             if (value := getattr(chosen, field)) is not None:
                 words += [f"--{field.replace('_', '-')}", value]
         caution = " (check its preview for other keys)" if self.is_wider else ""
-        omitted = [] if self.restores_ttls else ["keys with a TTL"]
-        omitted += ["new keys with a TTL"] if self.restores_ttls and self.writes_ttls else []
-        omitted += ["values written during the delete"] if self.is_inexact else []
-        caution += f", except for {' and '.join(omitted)}" if omitted else ""
+        omitted = []
+        if not self.restores_ttls:
+            omitted.append("keys with a TTL")
+        elif self.writes_ttls:
+            omitted.append("new keys with a TTL")
+        if self.is_inexact:
+            omitted.append("values written during the delete")
+        if omitted:
+            caution += f", except for {' and '.join(omitted)}"
         write_note(f"to undo{caution}: kvorum revert {' '.join(map(as_typed, words))}")
 
 
@@ -83,6 +94,6 @@ def common_prefix(first: bytes, second: bytes) -> bytes:
 
 def range_prefix(start: bytes, end: bytes) -> bytes:
     """Return a `common_prefix` of the keys in [`start`, `end`)."""
-    if end and end[-1]:
+    if end and end[-1]:  # `end` is exclusive: ["a/", "a0") has the prefix "a/"
         end = end[:-1] + bytes([end[-1] - 1])
     return common_prefix(start, end)

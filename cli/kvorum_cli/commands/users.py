@@ -29,6 +29,7 @@ from kvorum_cli.settings import (
     tls_paths,
 )
 from kvorum_cli.views.output import (
+    counted,
     escape,
     json_field,
     write_json,
@@ -140,7 +141,7 @@ def remove(name: str, keep_keys: bool) -> None:
     count = call(lambda client: client.remove_user(name, keep_keys=keep_keys), name)
     _print_result(f"user {name} removed", {"removed": name, "expiring_keys": count})
     if count != 0 and not settings().json:
-        keys = "any expiring keys" if count is None else f"{count} expiring key{'s' * (count > 1)}"
+        keys = "any expiring keys" if count is None else counted(count, "expiring key")
         click.echo(f"{'keeping' if keep_keys else 'deleting'} {keys} of this user", err=True)
 
 
@@ -150,15 +151,19 @@ def list_users() -> None:
     found = call(lambda client: client.accounts())
     if settings().json:
         users = [
-            {"name": one.name, "roles": list(one.roles), "has_password": one.has_password}
-            for one in found.users
+            {
+                "name": account.name,
+                "roles": list(account.roles),
+                "has_password": account.has_password,
+            }
+            for account in found.users
         ]
         write_json({"enabled": found.enabled, "users": users})
         return
     table = table_of("NAME", "ROLES", "PROOF")
-    for one in found.users:
-        proof = "password or certificate" if one.has_password else "certificate"
-        table.add_row(escape(one.name.encode()), " ".join(one.roles) or "-", proof)
+    for account in found.users:
+        proof = "password or certificate" if account.has_password else "certificate"
+        table.add_row(escape(account.name.encode()), " ".join(account.roles) or "-", proof)
     print_renderables(console(settings().color), table)
     _warn_if_disabled(enabled=found.enabled)
 
@@ -236,7 +241,7 @@ def grant(name: str, **options: Any) -> None:
     _print_result(f"granted to {name}", {"granted": name})
     for option in ("prefix", "start"):
         if options[option] == "":  # probably an unset shell variable
-            access = " and ".join(one for one in ("read", "write") if permissions[one])
+            access = " and ".join(kind for kind in ("read", "write") if permissions[kind])
             keys = (
                 f"all keys before {escape(permissions['end'])}"
                 if "end" in permissions
@@ -323,14 +328,10 @@ def list_roles() -> None:
         )
         rows = [(_access_of(permission), keys_of(permission)) for permission in one.grants]
         rows += [(capability, "-") for capability in one.capabilities]
-        for number, (access_text, keys) in enumerate(rows or [("nothing", "-")]):
-            table.add_row(
-                *(
-                    (one.name, access_text, keys, users)
-                    if number == 0
-                    else ("", access_text, keys, "")
-                )
-            )
+        first, *others = rows or [("nothing", "-")]
+        table.add_row(one.name, *first, users)
+        for row in others:
+            table.add_row("", *row, "")
     print_renderables(console(settings().color), table)
     _warn_if_disabled(enabled=found.enabled)
 
@@ -345,7 +346,8 @@ def _json_grant(permission: Grant) -> dict[str, object]:
 
 
 def _access_of(permission: Grant) -> str:
-    return " ".join(["read"] * permission.read + ["write"] * permission.write)
+    kinds = {"read": permission.read, "write": permission.write}
+    return " ".join(kind for kind, is_granted in kinds.items() if is_granted)
 
 
 def keys_of(permission: Grant) -> str:
@@ -357,7 +359,8 @@ def keys_of(permission: Grant) -> str:
     >>> keys_of(Grant(b"\\x01", b"\\x00")), keys_of(Grant(b"a", b"\\x00"))
     ('all', 'a and all after it')
     """
-    key, end = escape(permission.key), permission.range_end
+    key = escape(permission.key)
+    end = permission.range_end
     if not end:
         return key
     if end == TO_THE_END:
@@ -398,11 +401,7 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Raise `Stop` if it is unsafe to run ``kvorum auth enable``, for example because the command
-    would lock out the user who runs it.
-
-    `admin` is the value of the ``--admin`` option, or None.
-    """
+    """Raise Stop if enabling auth is unsafe, for example because it would lock the user out."""
     accounts = await client.accounts()
     if admin is not None:
         # --admin grants all permissions to the role "admin", which other users may already have.
@@ -418,7 +417,7 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
             "NAME'), or create a user with 'kvorum user add' and log in with --user",
         )
     if name != admin and name not in _administrators(accounts):
-        is_user = any(one.name == name for one in accounts.users)
+        is_user = any(account.name == name for account in accounts.users)
         raise Stop(
             Exit.REFUSED,
             f"you are connected as {name!r}, which is not "
@@ -432,9 +431,7 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
 
 
 async def _check_nodes(client: AsyncClient) -> None:
-    """Raise Stop if a node is unreachable or accepts connections without TLS. Either condition
-    prevents enabling authentication.
-    """
+    """Raise Stop if a node is unreachable or accepts connections without TLS."""
     nodes = (await client.cluster_status()).nodes
     for node in nodes:
         if node.accepts_plaintext:
@@ -444,8 +441,10 @@ async def _check_nodes(client: AsyncClient) -> None:
                 "and without --tls-plain",
             )
     members = [member for node in nodes for member in node.members if not member.expected]
-    running = {node.name for node in nodes} | {one.name for one in members if one.connected}
-    if missing := sorted({one.name for one in members} - running):
+    running = {node.name for node in nodes} | {
+        member.name for member in members if member.connected
+    }
+    if missing := sorted({member.name for member in members} - running):
         raise Stop(
             Exit.REFUSED,
             f"{missing[0]} cannot be reached: start it, or remove it from the cluster, before you "
@@ -454,17 +453,17 @@ async def _check_nodes(client: AsyncClient) -> None:
 
 
 def _administrators(accounts: Accounts) -> list[str]:
-    roles = {one.name for one in accounts.roles if "users" in one.capabilities}
-    return [one.name for one in accounts.users if roles.intersection(one.roles)]
+    roles = {role.name for role in accounts.roles if "users" in role.capabilities}
+    return [user.name for user in accounts.users if roles.intersection(user.roles)]
 
 
 def _check_admin_role(accounts: Accounts, admin: str) -> None:
     everything = Grant(FIRST_KEY, TO_THE_END, read=True, write=True)
     is_complete = any(
-        one.name == ADMIN and everything in one.grants and {*CAPABILITIES} <= {*one.capabilities}
-        for one in accounts.roles
+        role.name == ADMIN and everything in role.grants and {*CAPABILITIES} <= {*role.capabilities}
+        for role in accounts.roles
     )
-    others = [one.name for one in accounts.users if ADMIN in one.roles and one.name != admin]
+    others = [user.name for user in accounts.users if ADMIN in user.roles and user.name != admin]
     if others and not is_complete:
         raise Stop(
             Exit.REFUSED,
@@ -492,7 +491,9 @@ def _configured_name(accounts: Accounts) -> str:
     """
     name, password, file = login_of(settings())
     if name is not None and (password or file or os.environ.get(PASSWORD_VARIABLE)):
-        return name if any(one.name == name and one.has_password for one in accounts.users) else ""
+        return (
+            name if any(user.name == name and user.has_password for user in accounts.users) else ""
+        )
     path = tls_paths(settings())["tls_certificate"]
     if not path:
         return ""
@@ -536,13 +537,15 @@ def status() -> None:
         return accounts.enabled, accounts
 
     enabled, accounts = call(run)
-    answer: dict[str, object] = {"enabled": enabled}
+    fields: dict[str, object] = {"enabled": enabled}
     lines = [f"auth: {'enabled' if enabled else 'disabled'}"]
     if accounts is not None:
-        names, users, roles = _administrators(accounts), len(accounts.users), len(accounts.roles)
-        answer |= {"users": users, "roles": roles, "administrators": names}
+        names = _administrators(accounts)
+        users = len(accounts.users)
+        roles = len(accounts.roles)
+        fields |= {"users": users, "roles": roles, "administrators": names}
         lines += [f"users: {users}", f"roles: {roles}", f"administrators: {_listed(names)}"]
-    _show(lines, answer)
+    _show(lines, fields)
 
 
 @auth.command("rotate-key", cls=Command, examples="kvorum auth rotate-key")
@@ -572,7 +575,7 @@ def whoami() -> None:
             "auth is enabled and your credentials do not identify a user; give --user, or connect "
             "with the certificate of a user",
         )
-    answer: dict[str, object] = {
+    fields: dict[str, object] = {
         "user": identity.user,
         "method": identity.method,
         "auth_enabled": identity.auth_enabled,
@@ -580,30 +583,30 @@ def whoami() -> None:
         "capabilities": list(identity.capabilities),
         "grants": [_json_grant(permission) for permission in identity.grants],
     }
-    _show(_identity_lines(identity), answer)
+    _show(_identity_lines(identity), fields)
 
 
 def _identity_lines(identity: Identity) -> list[str]:
     name = f"{escape(identity.user.encode())} (by {identity.method})" if identity.user else "-"
-    return [
+    lines = [
         f"user: {name}",
         f"roles: {_listed(identity.roles)}",
         f"capabilities: {_listed(identity.capabilities)}",
-        *(
-            f"keys: {_access_of(permission)} {keys_of(permission)}"
-            for permission in identity.grants
-        ),
-        *(() if identity.auth_enabled else ("auth is disabled: every client may do everything",)),
     ]
+    for permission in identity.grants:
+        lines.append(f"keys: {_access_of(permission)} {keys_of(permission)}")
+    if not identity.auth_enabled:
+        lines.append("auth is disabled: every client may do everything")
+    return lines
 
 
 def _listed(names: Sequence[str]) -> str:
     return escape(", ".join(names).encode()) or "-"
 
 
-def _show(lines: Sequence[str], answer: dict[str, object]) -> None:
+def _show(lines: Sequence[str], fields: dict[str, object]) -> None:
     if settings().json:
-        write_json(answer)
+        write_json(fields)
     else:
         write_line("\n".join(lines))
 
@@ -612,9 +615,9 @@ def _new_password(name: str, file: str | None) -> str:
     return read_password(file, NEW_PASSWORD_FILE, f"New password of {name}", is_new=True)
 
 
-def _print_result(line: str, answer: dict[str, object]) -> None:
+def _print_result(line: str, fields: dict[str, object]) -> None:
     if settings().json:
-        write_json(answer)
+        write_json(fields)
     else:
         write_stderr(f"{line}\n")
 

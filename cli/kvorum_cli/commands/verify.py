@@ -45,9 +45,7 @@ def verify() -> None:
 
 
 def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> None:
-    """Print, for each Raft group, whether its replicas store the same data. Raise Stop if replicas
-    differ, or if too few of them responded.
-    """
+    """Print each group's result. Raise Stop if replicas differ, or if too few responded."""
     if as_json:
         write_json({"groups": [asdict(comparison) for comparison in found]})
     else:
@@ -64,6 +62,6 @@ def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> Non
     if undecided:
         raise Stop(
             Exit.UNDECIDED,
-            f"cannot verify that the replicas of Raft group {', '.join(undecided)} store the same "
+            f"cannot verify that the replicas of group {', '.join(undecided)} store the same "
             "data, because too few replicas responded; 'kvorum status' shows which nodes are down",
         )

@@ -21,6 +21,7 @@ from typing import Any, Literal
 import click
 
 from kvorum import AsyncClient, Event, Watch
+from kvorum_cli.commands.kv import optional_bytes
 from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.event_command import EventCommand
@@ -31,10 +32,7 @@ STANDARD_OUTPUT = 1
 
 
 class StartPosition(Number):
-    """A click type for the revision from which ``kvorum watch`` starts.
-
-    The value is a revision, or a JSON object with one revision per partition.
-    """
+    """A click type for a revision, or a JSON object with one revision per partition."""
 
     def __init__(self) -> None:
         super().__init__(1)
@@ -42,9 +40,6 @@ class StartPosition(Number):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> Any:
-        """Parse the start position of a watch: either one revision, or a JSON object that maps
-        partition numbers to revisions.
-        """
         if not value.startswith("{"):
             return super().convert(value, parameter, context)
         try:
@@ -111,10 +106,12 @@ def watch(
         raise click.UsageError("give either KEY or --prefix")
     if present and only == "delete":
         raise click.UsageError("--present reports puts, which --only delete omits; give only one")
-    name, stem = (None if one is None else os.fsencode(one) for one in (key, prefix))
+    name = optional_bytes(key)
+    stem = optional_bytes(prefix)
 
     async def follow(client: AsyncClient) -> None:
-        count, where = 0, ClusterEndpoints(settings())
+        count = 0
+        where = ClusterEndpoints(settings())
         async with AsyncExitStack() as stack:
             stack.enter_context(ending_with_reader())
             await stack.enter_async_context(where.following(client))
@@ -190,10 +187,9 @@ async def run_for(
     *,
     previous: bool,
 ) -> None:
-    """Run `command` for one watch `event`. If it fails, raise Stop with a message that gives the
-    options `retry`, with which to resume the watch.
+    """Run `command` for `event`, with the `cluster` variables in its environment.
 
-    `cluster` contains the environment variables that locate the cluster.
+    If it fails, raise Stop with a message that recommends resuming with the options `retry`.
     """
     variables = {
         "KVORUM_EVENT_KIND": event.kind,
@@ -213,22 +209,18 @@ async def run_for(
 
 
 def variable(key: bytes) -> str:
-    """Decode `key` with the file system encoding, for use in an environment variable.
-
-    The key is escaped only if it contains a NUL byte.
-    """
+    """Decode `key` for an environment variable. Those cannot hold NUL, so such a key is escaped."""
     return escape(key) if b"\x00" in key else os.fsdecode(key)
 
 
 @contextmanager
 def ending_with_reader() -> Iterator[None]:
-    """Interrupt the ``with`` block with OutputClosed if standard output is a pipe and the program
-    that reads it exits.
-    """
+    """Raise OutputClosed in the block when the reader of the standard output pipe exits."""
     if sys.platform == "win32":  # its event loop cannot monitor pipes; the next write fails instead
         yield
         return
-    loop, body = asyncio.get_running_loop(), asyncio.current_task()
+    loop = asyncio.get_running_loop()
+    body = asyncio.current_task()
     assert body is not None, "a coroutine runs in a task"
     has_left = False
 

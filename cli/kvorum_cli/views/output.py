@@ -106,9 +106,17 @@ def json_item(item: Item, *, keys_only: bool = False) -> dict[str, object]:
     }
 
 
+def counted(count: int, noun: str) -> str:
+    """Format `count` with the singular or plural of `noun`.
+
+    >>> counted(1, "job"), counted(2, "job")
+    ('1 job', '2 jobs')
+    """
+    return f"1 {noun}" if count == 1 else f"{count} {noun}s"
+
+
 def key_count(count: int) -> str:
-    """Format a number of keys, such as "1 key" or "2 keys"."""
-    return "1 key" if count == 1 else f"{count} keys"
+    return counted(count, "key")
 
 
 def write_json(value: object) -> None:
