@@ -79,15 +79,18 @@ class Certificate:
         node = next((name for name in names if name.endswith(NODE_SUFFIX)), "")
         common_name = _common_name(certificate.subject)
         if _is_ca(certificate):
-            kind, name = "ca", common_name or certificate.subject.rfc4514_string()
+            kind = "ca"
+            name = common_name or certificate.subject.rfc4514_string()
         elif node:
-            kind, name = "node", node.removesuffix(NODE_SUFFIX)
+            kind = "node"
+            name = node.removesuffix(NODE_SUFFIX)
         else:
-            kind, name = ("user" if common_name else "other"), common_name
+            kind = "user" if common_name else "other"
+            name = common_name
         return cls(
             kind,
             name,
-            tuple(one for one in names if one != node),
+            tuple(host for host in names if host != node),
             _common_name(certificate.issuer) or certificate.issuer.rfc4514_string(),
             certificate.not_valid_before_utc,
             certificate.not_valid_after_utc,
@@ -109,7 +112,6 @@ class Files:
 
     @property
     def key(self) -> Path:
-        """The private key file."""
         return self.directory / f"{self.stem}.key"
 
     @property
@@ -348,7 +350,8 @@ def _alternative_name(host: str) -> x509.GeneralName:
 
 def _authority(directory: Path, now: datetime) -> _Authority:
     """Load and validate the CA in `directory`. Raise Stop if it cannot sign."""
-    path, key_path = directory / f"{CA_NAME}.pem", directory / f"{CA_NAME}.key"
+    path = directory / f"{CA_NAME}.pem"
+    key_path = directory / f"{CA_NAME}.key"
     option = (
         "" if directory == Path(CERTIFICATES_DEFAULT) else f" --directory {as_typed(directory)}"
     )
@@ -373,7 +376,7 @@ def _authority(directory: Path, now: datetime) -> _Authority:
         raise Stop(Exit.REFUSED, f"{key_path} contains no PEM key") from None
     if not isinstance(key, SigningKey):
         raise Stop(Exit.REFUSED, f"{key_path} contains a key that cannot sign certificates")
-    own = [one for one in known if one.public_key() == key.public_key()]
+    own = [certificate for certificate in known if certificate.public_key() == key.public_key()]
     if not own:
         raise Stop(Exit.REFUSED, f"{key_path} is not the key of {path}: use a matching pair")
     if not _is_ca(own[0]):
@@ -390,7 +393,7 @@ def _authority(directory: Path, now: datetime) -> _Authority:
             f"{path} is not valid until {day(own[0].not_valid_before_utc)}: check the clock of "
             "this machine",
         )
-    links = tuple(one for one in known if one.issuer != one.subject)
+    links = tuple(certificate for certificate in known if certificate.issuer != certificate.subject)
     return _Authority(own[0], key, links)
 
 
@@ -440,7 +443,9 @@ def _read(path: Path) -> bytes:
 
 
 def _common_name(name: x509.Name) -> str:
-    return next((str(one.value) for one in name.get_attributes_for_oid(NameOID.COMMON_NAME)), "")
+    return next(
+        (str(attribute.value) for attribute in name.get_attributes_for_oid(NameOID.COMMON_NAME)), ""
+    )
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:
@@ -464,7 +469,9 @@ def _alternative_names(certificate: x509.Certificate) -> list[str]:
 def _target_files(directory: Path, stem: str, *, force: bool) -> Files:
     """Return the paths for a new certificate. Raise Stop if one exists, unless `force` is set."""
     files = Files(directory, stem)
-    for path in () if force else (files.certificate, files.key, files.browser):
+    if force:
+        return files
+    for path in (files.certificate, files.key, files.browser):
         if os.path.lexists(path):
             raise _exists(path)
     return files
@@ -490,21 +497,21 @@ def _exists(path: Path) -> Stop:
 def _write(
     files: Files, key: ec.EllipticCurvePrivateKey, chain: Sequence[x509.Certificate], *, force: bool
 ) -> IssuedCertificate:
-    """Write the private key file and the certificate file: either both or neither. A symlink at
-    either path is replaced, not followed.
-    """
+    """Write both the key and the certificate, or neither. Symlinks are replaced, not followed."""
     secret = key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
         serialization.NoEncryption(),
     )
-    public = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain)
+    public = b"".join(link.public_bytes(serialization.Encoding.PEM) for link in chain)
     replaced = _certificate_in(files.certificate) if files.certificate.is_file() else None
     try:
         with deferring_signals(), ExitStack() as undo:
-            for path in () if force else (files.key, files.certificate):
-                os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
-                undo.callback(path.unlink, missing_ok=True)
+            if not force:
+                # Reserve both names, so that a concurrent command cannot write them too.
+                for path in (files.key, files.certificate):
+                    os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
+                    undo.callback(path.unlink, missing_ok=True)
             with (
                 staged_file(files.certificate, files.directory, _publish_readable) as certificate,
                 staged_file(files.key, files.directory, os.replace) as key_file,

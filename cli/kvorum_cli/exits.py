@@ -74,10 +74,9 @@ class OutputClosed(Exception):
 
 
 def unreachable_hint(*, endpoints_given: bool) -> str:
-    """Return the remedy to append to an error about an unreachable cluster.
+    """Return the remedy for an unreachable cluster.
 
-    `endpoints_given` is whether the user chose the node addresses. If not, probably no cluster is
-    running, so the remedy suggests starting one.
+    If the user gave no endpoints, probably no cluster is running yet.
     """
     if endpoints_given:
         return "; check that the nodes are running and that the endpoints are correct"
@@ -88,7 +87,6 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
     """Convert an SDK error to a `Stop` exception with the matching exit code and message.
 
     `subject` names the command and its argument, which the server's errors omit.
-    `endpoints_given` is whether the user chose the node addresses.
     """
     line = str(error) or type(error).__name__
     match error:
@@ -136,6 +134,6 @@ def stop_for_archive(error: ArchiveError) -> Stop:
 
 
 def require_unix(feature: str) -> None:
-    """Exit the command with an error on Windows. `feature` names what needs a Unix system."""
+    """Raise Stop on Windows. `feature` names what needs a Unix system."""
     if sys.platform == "win32":
         raise Stop(Exit.REFUSED, f"{feature} is not supported on Windows; use WSL, Linux or macOS")

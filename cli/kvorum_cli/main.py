@@ -179,22 +179,22 @@ def usage_line(error: click.UsageError) -> str:
     message = " ".join(error.format_message().split()).rstrip(".")
     if isinstance(error, click.NoSuchOption):
         message += hint_for(error)
+    # Join click's suggestion, which may be in parentheses, to the sentence before it.
     message = re.sub(r"'\. (\()?Did you mean (.+\?)(?(1)\))$", r"'; did you mean \2", message)
     path = error.ctx.command_path if error.ctx else PROGRAM
     command = path.removeprefix(PROGRAM).strip()
     if not message[:2].isupper():  # keeps the name of an argument, such as REVISION
         message = message[:1].lower() + message[1:]
     help_prefix = " See" if message.endswith("?") else "; see"
-    return f"{command + ': ' if command else ''}{message}{help_prefix} '{path} --help'"
+    subject = f"{command}: " if command else ""
+    return f"{subject}{message}{help_prefix} '{path} --help'"
 
 
 def hint_for(error: click.NoSuchOption) -> str:
-    """Return a hint to use ``--`` if the unknown option was probably an argument, such as a
-    negative number or an option of the command to run. Otherwise return "".
-    """
+    """Suggest ``--`` if the unknown option is probably a negative number or belongs to COMMAND."""
     if error.option_name[1:2].isdigit():
         return "; a value that begins with a dash goes after --"
-    if error.ctx and any(one.name == "command" for one in error.ctx.command.params):
+    if error.ctx and any(parameter.name == "command" for parameter in error.ctx.command.params):
         return "; a command with its options goes after --"
     return ""
 

@@ -114,9 +114,7 @@ class Settings:
 
     @property
     def endpoints_or_default(self) -> str:
-        """The value of ``--endpoints``, or else of ``KVORUM_ENDPOINTS``. If neither is set, the
-        default addresses of a local cluster.
-        """
+        """The endpoints from the option or the environment, or else those of ``kvorum up``."""
         return self.endpoints or os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
 
     @property
@@ -132,10 +130,7 @@ class Settings:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The connection settings as environment variables, for passing to a child process.
-
-        With them, the child uses the same cluster and namespace.
-        """
+        """The environment variables that make a child process use the same cluster and namespace."""
         paths = {name: getattr(self, field) for field, name in TLS_VARIABLES.items()}
         paths[PASSWORD_FILE_VARIABLE] = self.password_file
         given = {
@@ -226,6 +221,7 @@ def open_client(
 
 @contextmanager
 def warnings_as_notes() -> Iterator[None]:
+    """Print the SDK's warnings as ``kvorum: warning: ...`` lines when the block ends."""
     with warnings.catch_warnings(record=True, action="always", category=UserWarning) as caught:
         try:
             yield
@@ -285,8 +281,9 @@ def _remember(field: str) -> Callable[[click.Context, click.Parameter, Any], Non
 def check_endpoints(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Report invalid endpoints as a usage error, before the SDK rejects them."""
     try:
-        for endpoint in [] if value is None else value.split(","):
-            parse_endpoint(endpoint.strip())
+        if value is not None:
+            for endpoint in value.split(","):
+                parse_endpoint(endpoint.strip())
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
     _remember("endpoints")(context, parameter, value)
@@ -453,10 +450,9 @@ class Number(_IntegerType):
         except ValueError:
             self.fail(f"{value!r} is not an integer", parameter, context)
         if not self.minimum <= number <= self.maximum:
-            small = self.minimum >= 0 and self.maximum == INT64_MAX and number < self.minimum
-            bounds = (
-                f"at least {self.minimum}" if small else f"from {self.minimum} to {self.maximum}"
-            )
+            bounds = f"from {self.minimum} to {self.maximum}"
+            if self.minimum >= 0 and self.maximum == INT64_MAX and number < self.minimum:
+                bounds = f"at least {self.minimum}"  # the maximum is irrelevant
             self.fail(f"{number} must be {bounds}", parameter, context)
         return number
 
@@ -497,6 +493,7 @@ class LeaseId(Number):
     ) -> int:
         """Parse the id and check its bounds."""
         text = str(value).lower()
+        # etcdctl prints 16 digits. Those that also form a decimal number are read as decimal.
         is_hexadecimal = re.fullmatch(r"0x[0-9a-f]{1,16}|(?![1-9][0-9]*$)[0-9a-f]{16}", text)
         return super().convert(int(text, 16) if is_hexadecimal else value, parameter, context)
 
@@ -576,15 +573,14 @@ class CommandGroup(click.Group):
     """A command group with global options and suggestions for mistyped commands."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        kwargs = {"subcommand_metavar": "COMMAND ...", **kwargs}
-        super().__init__(*args, **{"invoke_without_command": True, **kwargs})
+        kwargs.setdefault("subcommand_metavar", "COMMAND ...")
+        kwargs.setdefault("invoke_without_command", True)
+        super().__init__(*args, **kwargs)
         self.global_options = _global_options()
         self.params.extend(self.global_options)
 
     def make_context(self, *args: Any, **kwargs: Any) -> click.Context:
-        """Parse the command line. Raise `OutputClosed` if printing ``--help`` finds standard output
-        closed; click would otherwise handle that error itself.
-        """
+        """Parse the command line. As in `invoke`, ``--help`` may meet a broken pipe."""
         try:
             return super().make_context(*args, **kwargs)
         except BrokenPipeError:
@@ -602,7 +598,7 @@ class CommandGroup(click.Group):
         return list(self.commands)
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """Add the list of subcommands to the ``--help`` text, followed by the list of options."""
+        """Write the subcommands, then the options."""
         self.format_commands(context, formatter)
         _format_options(self, self.global_options, context, formatter)
 
@@ -637,8 +633,8 @@ def _format_options(
         ("Global options", global_options),
     )
     for title, parameters in sections:
-        options = (one for one in parameters if isinstance(one, click.Option))
-        records = [record for one in options if (record := one.get_help_record(context))]
+        options = (option for option in parameters if isinstance(option, click.Option))
+        records = [record for option in options if (record := option.get_help_record(context))]
         if records:
             with formatter.section(title):
                 formatter.write_dl(records)

@@ -23,8 +23,7 @@ def available_signals(*names: str) -> tuple[int, ...]:
 
 @contextmanager
 def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) -> Iterator[None]:
-    """Handle the signals listed in `numbers` while a ``with`` block runs. For each received signal,
-    call `action` in the event loop with the signal number.
+    """Call `action` in the event loop for each of the signals `numbers` during the block.
 
     Signals that the parent process set to be ignored stay ignored.
     """
@@ -48,7 +47,8 @@ def exiting_on_termination() -> Iterator[None]:
             if time.monotonic() - received_at >= REPEAT_SECONDS:
                 os._exit(code)  # the cleanup may be blocked, such as by a full pipe
             return
-        code, received_at = DIED_BY_SIGNAL + number, time.monotonic()
+        code = DIED_BY_SIGNAL + number
+        received_at = time.monotonic()
         if loop := _running_loop():
             # Exit between two callbacks. An exception at an arbitrary point of the loop could be
             # discarded, or lose the wakeup of a task, and the command would never end.

@@ -24,14 +24,12 @@ T = TypeVar("T")
 
 
 class ClusterEndpoints:
-    """The addresses at which the cluster can be reached: the configured endpoints, and the member
-    addresses most recently reported by the cluster.
-    """
+    """The configured endpoints, and the member addresses that the cluster last reported."""
 
     def __init__(self, chosen: Settings) -> None:
         self._chosen = chosen
-        self._typed = [one.strip() for one in chosen.endpoints_or_default.split(",")]
-        self._is_direct = any("://" in one for one in self._typed)
+        self._typed = [endpoint.strip() for endpoint in chosen.endpoints_or_default.split(",")]
+        self._is_direct = any("://" in endpoint for endpoint in self._typed)
         """Whether the CLI is known to connect straight to the nodes, not through a proxy or a
         forwarded port. True if a configured endpoint is a DNS URL or a member's own address.
         """
@@ -49,36 +47,24 @@ class ClusterEndpoints:
         return {**self._chosen.variables, ENDPOINTS_VARIABLE: self.endpoints}
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Remember `addresses` as the addresses of the current cluster members.
-
-        If the CLI connects through a proxy or a forwarded port, this method ignores loopback
-        addresses such as 127.0.0.1.
-        """
+        """Replace the members' addresses with `addresses`."""
         members = dict.fromkeys(addresses)
         self._is_direct |= not set(map(_plain, self._typed)).isdisjoint(map(_plain, members))
         # Behind a proxy, the node may run on another machine. Its loopback address would then lead
         # to the CLI's machine instead, where a different cluster may be listening.
         self.learned = [
-            one
-            for one in members
-            if one not in self._typed and (self._is_direct or not _is_loopback(one))
+            address
+            for address in members
+            if address not in self._typed and (self._is_direct or not _is_loopback(address))
         ]
 
     async def refresh(self, client: AsyncClient) -> None:
-        """Update `self.learned` with the addresses of the cluster members that `client` knows.
-
-        If `client` has never connected to the cluster, wait until it connects.
-        """
-        self.learn(one for part in await client.partitions() for one in part.replicas)
+        """Learn the members that `client` knows. This waits until the client has first connected."""
+        self.learn(address for part in await client.partitions() for address in part.replicas)
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Learn the addresses of the cluster members from `client` when an `async with` block
-        starts, and again when the block ends.
-
-        The first update runs in the background. The second is skipped if the first has not
-        succeeded.
-        """
+        """Refresh the addresses at the start and the end of the block."""
         has_reached = False
 
         async def first_refresh() -> None:
@@ -100,11 +86,7 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, acquisition: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Enter the context manager `acquisition`, which acquires a lock, leadership or queue job,
-        and yield its result.
-
-        Before yielding, update `self.learned` with the current addresses of the cluster's members.
-        """
+        """Enter `acquisition`, refresh the addresses, and yield the lock, leadership or job."""
         async with self.following(client), acquisition as held:
             # Acquiring can take a long time, during which the cluster's members may change.
             await self.refresh(client)

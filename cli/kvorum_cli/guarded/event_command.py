@@ -28,8 +28,7 @@ POLL_SECONDS = 0.05
 
 
 class EventCommand:
-    """Runs a user's command once per watch event. While its ``with`` block is active, it handles
-    the termination signals that this process receives.
+    """Runs the command once per event, and handles termination signals during its block.
 
     The handlers stay installed between runs. Otherwise a signal that arrives just as a command
     exits would be lost.
@@ -104,9 +103,8 @@ class EventCommand:
             self._forward_signal(number)
 
     def _end_by(self, number: int) -> None:
-        """Stop intercepting termination signals, and send the signal `number` to this process.
-
-        This normally ends the process.
+        """Restore the signal handlers and raise the signal `number`, which normally ends the
+        process.
         """
         self._stack.close()
         signal.raise_signal(number)
@@ -132,9 +130,7 @@ class EventCommand:
         _send_to(descendants, signal.SIGCONT)
 
     def _processes(self) -> set[int]:
-        """Return the PIDs of the shell command that ``kvorum watch --exec`` started last, and of
-        its descendants. Processes that have exited are omitted.
-        """
+        """Return the PIDs of the running command and its descendants."""
         process = self._process
         assert process is not None, "it was started"
         shell = [process.pid] if process.returncode is None else []

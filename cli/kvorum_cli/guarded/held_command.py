@@ -42,25 +42,17 @@ CHILDREN_POLL_SECONDS = 0.1
 CHILDREN_SHOWN_MAX = 5
 BARE_PYTHON = (sys.executable, "-I", "-S")
 
-POLL_SHARE, POLL_SECONDS_MAX = 0.1, 1.0
-"""The interval between checks of the lease that a child command depends on. It is POLL_SHARE times
-the lease's TTL, but at most POLL_SECONDS_MAX seconds.
-"""
+# Each share is a fraction of the lease's TTL.
+POLL_SHARE = 0.1
+"""The interval between checks of the lease."""
+POLL_SECONDS_MAX = 1.0
 GRACE_SHARE = 0.25
-"""How long before a lease expires the CLI sends SIGTERM, as a fraction of the lease's TTL.
-
-The signal goes to the user's command, such as COMMAND in ``kvorum lock NAME -- COMMAND``. The time
-is capped at `watchdog.GRACE_SECONDS`.
-"""
-SPARE_SHARE, SPARE_SECONDS_MAX = 0.05, 1.0
-"""How long before its lease expires a child command receives SIGKILL. It is SPARE_SHARE times the
-lease's TTL, but at most SPARE_SECONDS_MAX seconds. The margin is needed because a kill takes time.
-"""
+"""How long before the expiry the command gets SIGTERM; at most `watchdog.GRACE_SECONDS`."""
+SPARE_SHARE = 0.05
+"""How long before the expiry the command gets SIGKILL, which needs time to take effect."""
+SPARE_SECONDS_MAX = 1.0
 DRIFT_SHARE = 0.001
-"""The safety margin for clock drift, as a fraction of a lease's TTL.
-
-For example, the CLI treats a lease of 1000 seconds as if it expired one second early.
-"""
+"""The margin for clock drift: a lease of 1000 seconds is assumed to expire one second early."""
 
 
 class Schedule(NamedTuple):
@@ -74,9 +66,6 @@ class Schedule(NamedTuple):
 
     @classmethod
     def of(cls, ttl: float) -> Self:
-        """Return the schedule for stopping a child process before its lease of `ttl` seconds
-        expires.
-        """
         drift = DRIFT_SHARE * ttl
         return cls(
             terminate_at=min(GRACE_SHARE * ttl, watchdog.GRACE_SECONDS) + drift,
@@ -85,9 +74,7 @@ class Schedule(NamedTuple):
         )
 
     def pause(self, remaining: float) -> float:
-        """Return how many seconds to sleep before the next check of a lease with `remaining`
-        seconds left. Return 0 if the lease is about to expire.
-        """
+        """Return the seconds until the next check of the lease, or 0 if it is about to expire."""
         return max(0.0, min(self.poll_interval, remaining - self.terminate_at))
 
 
@@ -96,13 +83,11 @@ class Held(Protocol):
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the client loses the lock, election leadership or queue job."""
+        """Set when the hold is lost."""
 
     @property
     def remaining(self) -> float:
-        """The number of seconds for which the client is guaranteed to keep the lock, election
-        leadership or queue job.
-        """
+        """The seconds for which the hold is guaranteed to last."""
 
 
 H = TypeVar("H", bound=Held)
@@ -119,15 +104,13 @@ async def run_while_held(
     describe_failure: Callable[[H, int], str] | None = None,
     wait_children: bool = False,
 ) -> int:
-    """Run `command` while holding a lock, an election's leadership or a queue job. Return the
-    command's exit code. `acquisition` is the context manager that acquires and releases the
-    resource.
+    """Run `command` inside `acquisition`, which holds the resource, and return its exit code.
 
     `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
     additional environment variables. `stdin` replaces the inherited standard input.
 
     Raise Stop if the program does not exist, if the resource was lost, or if the command failed and
-    `describe_failure` is given. That returns the message for the command's exit code.
+    `describe_failure` supplies a message.
     """
     require_unix(f"running a command while holding {name}")
     waiting = asyncio.current_task()
@@ -169,10 +152,7 @@ def released_after_failure(name: str, code: int) -> str:
 
 
 class HeldCommand:
-    """A child process that may run only while this client holds a lock, an election's leadership or
-    a job from a queue. The child and its descendants are terminated when the ``async with`` block
-    ends.
-    """
+    """A supervised child process. It and its descendants are terminated when the block ends."""
 
     def __init__(
         self, command: Sequence[str], name: str, ttl: float, stdin: BinaryIO | None
@@ -203,9 +183,6 @@ class HeldCommand:
         self._stack = ExitStack()
 
     def _start_watchdog(self) -> subprocess.Popen[bytes]:
-        """Start the watchdog process, which kills the user's command if this process stops renewing
-        the lease that the command depends on.
-        """
         # Use a new POSIX session, so that signals to the CLI's process group miss the watchdog.
         command = [*BARE_PYTHON, watchdog.__file__, str(self._group), self._marker]
         return subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
@@ -266,7 +243,8 @@ class HeldCommand:
         """Wait for the processes that outlive the command, and report those that remain."""
         deadline = watchdog.now() + seconds
         # The terminal sends Ctrl-C to the command, not to this process.
-        self._is_stopping |= self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS
+        if self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS:
+            self._is_stopping = True
         # One scan can miss a process whose parent forks and exits during the scan.
         while children := await self._children() or await self._children():
             self._has_children = True
@@ -285,7 +263,11 @@ class HeldCommand:
 
     async def _until_lost(self, held: Held) -> bool:
         """Wait until `held` is lost or about to expire. Return whether that interrupts work."""
-        while pause := self._schedule.pause(remaining := held.remaining):
+        while True:
+            remaining = held.remaining
+            pause = self._schedule.pause(remaining)
+            if not pause:
+                break
             self._allow(remaining)  # postpone the time at which the watchdog kills the child
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
@@ -300,11 +282,7 @@ class HeldCommand:
         return True
 
     def _allow(self, seconds: float) -> None:
-        """Send a new deadline to the watchdog process. The watchdog kills the child command if that
-        deadline passes.
-
-        The command's lease expires in `seconds`, and the kill time is shortly before that.
-        """
+        """Move the watchdog's deadline to shortly before the lease expires in `seconds`."""
         until = watchdog.now() + seconds - self._schedule.kill_at
         assert self._watchdog.stdin is not None, "it was started with a pipe"
         try:
@@ -318,16 +296,12 @@ class HeldCommand:
             self._allow(seconds)
 
     def _was_killed_overdue(self) -> bool:
-        """Return whether the watchdog process killed the command because the lease was about to
-        expire.
-        """
+        """Return whether the watchdog killed the command because its deadline had passed."""
         killed = self._has_children or self._process.returncode == -signal.SIGKILL
         return killed and self._watchdog.returncode == watchdog.OVERDUE
 
     def _check_child(self) -> None:
-        """Handle SIGCHLD. If the child command has exited, record its exit code. If it was
-        suspended, apply terminal job control.
-        """
+        """Handle SIGCHLD: record the command's exit code, or apply job control if it was suspended."""
         while not self._ended.done():
             group, status = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)
             if not group:
@@ -341,11 +315,9 @@ class HeldCommand:
             self._terminal.take_back(group)
 
     async def _end(self) -> None:
-        """Terminate the child command and its process group, and wait for them to exit.
-
-        Idempotent.
-        """
+        """Terminate the command and its process group, and wait for them to exit. Idempotent."""
         self._variables.close()
+        # Closing its pipe makes the watchdog terminate the command.
         await asyncio.to_thread(self._watchdog.communicate)
         if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # the watchdog was killed
             watchdog.end(self._group, self._marker, until=0.0)

@@ -17,20 +17,14 @@ CANNOT_RUN = 126
 
 
 def wait(pipe: int) -> dict[str, str] | None:
-    """Wait until the parent process sends environment variables on `pipe`, and return them. They
-    are meant for the command that this process will execute.
-
-    Return None if the pipe closes without data, which means that the command must not run.
-    """
+    """Return the command's environment variables from `pipe`, or None if it must not run."""
     with open(pipe, "rb") as file:
         text = file.read()
     return json.loads(text) if text else None
 
 
 def exec_command(path: str, command: list[str]) -> None:
-    """Replace this process with the executable at `path`. `command` is the full argument list.
-    Raise OSError if the executable cannot be run.
-    """
+    """Replace this process with the executable at `path`. `command` includes the program name."""
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # undo Python's SIG_IGN for the program
         signal.signal(number, signal.SIG_DFL)
     try:

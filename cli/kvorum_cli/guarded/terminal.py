@@ -53,23 +53,16 @@ class Terminal:
             return False
 
     def lend_if_interactive(self, group: int) -> None:
-        """Make the process group with the ID `group` the terminal's foreground group. Do nothing if
-        standard input, output or error is not a terminal.
-        """
+        """Move `group` to the foreground if all three standard streams are terminals."""
         if all(map(os.isatty, STANDARD_STREAMS)):
             self.lend(group)
 
     def lend(self, group: int) -> bool:
-        """Make process group `group` the terminal's foreground group, and return whether it worked.
-
-        Do nothing if this process is not in the foreground itself.
-        """
+        """Move `group` to the foreground if this process is there. Return whether it was."""
         return self._set_foreground(os.getpgrp(), group)
 
     def take_back(self, group: int) -> bool:
-        """Transfer control of the terminal from the process group `group` to this process's group.
-        Return True, or False if that group was not in the foreground.
-        """
+        """Move this process to the foreground if `group` is there. Return whether it was."""
         return self._set_foreground(group, os.getpgrp())
 
     def _set_foreground(self, owner: int, group: int) -> bool:
@@ -80,14 +73,10 @@ class Terminal:
         return True
 
     def suspend(self, group: int, number: int, note: str) -> None:
-        """Handle the suspension of the child process group `group` by the signal `number`.
+        """Handle the suspension of the child's process `group` by the signal `number`.
 
         Normally, as after Ctrl-Z, print `note` and suspend the CLI too. When the shell resumes the
         CLI, resume the child.
-
-        There are two exceptions. If the child only needs the terminal and can have it, resume the
-        child immediately. If no shell would resume the CLI, keep the CLI running and leave the
-        child suspended.
         """
         # SIGTTIN or SIGTTOU means that the child tried to use the terminal from the background. If
         # the child can be moved to the foreground, it can continue immediately.
@@ -109,10 +98,7 @@ class Terminal:
 
 @contextmanager
 def _unstoppable() -> Iterator[None]:
-    """Block the signal SIGTTOU during a `with` block.
-
-    Inside the block, a background process can call `tcsetpgrp` without being suspended.
-    """
+    """Block SIGTTOU, so that a background process can call `tcsetpgrp` without being suspended."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     try:
         yield

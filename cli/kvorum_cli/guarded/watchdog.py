@@ -22,13 +22,11 @@ from collections.abc import Iterable, Iterator
 
 GRACE_SECONDS = 5.0
 """The time between SIGTERM and SIGKILL, if the deadline allows it."""
-POLL_SECONDS, WAIT_SECONDS_MAX = 0.01, 0.5
+POLL_SECONDS = 0.01
+WAIT_SECONDS_MAX = 0.5
 OVERDUE = 3
 DEADLINE = struct.Struct("d")
-"""The binary format in which the CLI sends the watchdog a deadline for killing the command.
-
-A deadline is a time in seconds, as returned by :func:`now`.
-"""
+"""A deadline on the pipe: a time of :func:`now`."""
 DEADLINES_MAX = 512
 MARKER_VARIABLE = "_KVORUM_COMMAND"
 """An inherited environment variable that identifies the command's descendants, even orphans.
@@ -38,28 +36,22 @@ It does not start with ``KVORUM_``, because nodes validate all such variables.
 
 
 def now() -> float:
-    """Return the time in seconds on a monotonic clock. Where the system supports it, the clock
-    keeps counting during system suspend.
-    """
+    """Return monotonic seconds that, where possible, include the time of a system suspend."""
     # Use the same clock as kvorum_proto.clock, which is not imported so that startup stays fast.
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def new_marker() -> str:
-    """Return a unique string that identifies the processes of one child command.
-
-    The caller puts the string in an environment variable, which the command and its descendants
-    inherit. The string starts with this process's POSIX session ID, which they also inherit.
+    """Return a unique value for `MARKER_VARIABLE`. It starts with this process's session ID, which
+    the command's descendants also inherit.
     """
     return f"{os.getsid(0)}:{os.urandom(8).hex()}"
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
-    """Run the watchdog process's main loop. Terminate the process group `group` when a deadline
-    passes or the parent process closes `pipe`.
+    """End the process `group` when the latest deadline on `pipe` passes or the pipe closes.
 
-    The parent process sends deadlines on `pipe`, and each replaces the previous one. Return the
-    watchdog's exit code: OVERDUE if the deadline passed, else 0.
+    Return the exit code: OVERDUE if the deadline passed, else 0.
     """
     until = math.inf
     while read := _next(pipe, until):
@@ -70,10 +62,7 @@ def guard(group: int, marker: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """Wait for data on `pipe`, and return the bytes that were read.
-
-    Return b"" if the pipe is closed, or if no data has arrived by the time `until`.
-    """
+    """Read from `pipe`. Return b"" if it is closed, or if nothing has arrived by `until`."""
     while True:
         left = max(0.0, until - now())
         # Keep each wait short, because select does not count time spent in system suspend.
@@ -85,11 +74,9 @@ def _next(pipe: int, until: float) -> bytes:
 
 
 def end(leader: int, marker: str, until: float) -> None:
-    """Terminate a process, its process group and its descendants. `leader` is the PID of that
-    process. Send SIGTERM, wait for a grace period, then send SIGKILL.
+    """Terminate the process `leader`, its group and its descendants.
 
-    The grace period ends no later than the deadline `until`. If that deadline has already passed,
-    send only SIGKILL.
+    SIGKILL follows SIGTERM after the grace period, but no later than `until`.
     """
     deadline = min(until, now() + GRACE_SECONDS)
     groups = groups_below(leader, marker)
@@ -118,8 +105,9 @@ def survivors(leader: int, marker: str) -> list[str]:
     """Describe the running processes that `end` would terminate."""
     if not os.path.isdir("/proc"):
         return [f"process group {leader}"] if send(leader, 0) else []
-    groups, found = groups_below(leader, marker), []
-    for process in [one[0] for one in _processes() if one[2] in groups]:
+    groups = groups_below(leader, marker)
+    found = []
+    for process in [pid for pid, _, group, _ in _processes() if group in groups]:
         try:
             with open(f"/proc/{process}/stat", errors="replace") as file:
                 pid_and_name, _, fields = file.read().rpartition(") ")
@@ -139,12 +127,14 @@ def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int
     processes = list(_processes())
     family = {ancestor: ancestor for ancestor in ancestors}
     if marker:
-        session = int(marker.partition(":")[0])
-        family |= {
-            one[0]: one[2] for one in processes if one[3] == session and _has(one[0], marker)
-        }
-    while children := [one for one in processes if one[1] in family and one[0] not in family]:
-        family |= {process: group for process, _, group, _ in children}
+        marked_session = int(marker.partition(":")[0])
+        for pid, _, group, session in processes:
+            if session == marked_session and _has(pid, marker):
+                family[pid] = group
+    while children := {  # one generation per iteration
+        pid: group for pid, parent, group, _ in processes if parent in family and pid not in family
+    }:
+        family |= children
     return family
 
 
@@ -162,11 +152,7 @@ def _processes() -> Iterator[tuple[int, int, int, int]]:
 
 
 def _has(process: int, marker: str) -> bool:
-    """Return whether a process was started with `marker` in its environment. `process` is the PID.
-
-    `marker` is a unique string that one command and its descendants inherit. Return False for a
-    zombie process.
-    """
+    """Return whether `process` was started with `marker`. False for a zombie."""
     try:
         with open(f"/proc/{process}/environ", "rb") as file:
             return f"{MARKER_VARIABLE}={marker}".encode() in file.read().split(b"\0")

@@ -104,9 +104,7 @@ class Manifest:
         return ",".join(node.address for node in self.nodes)
 
     def with_dns(self) -> Manifest:
-        """Return a copy of this cluster configuration with DNS enabled on all nodes. Raise Stop if
-        a node's DNS port would exceed 65535.
-        """
+        """Return a copy with DNS enabled. Raise Stop if a DNS port would be too high."""
         last_port = max(int(node.dns_address.rpartition(":")[2]) for node in self.nodes)
         if last_port > PORT_MAX:
             raise Stop(
@@ -116,9 +114,7 @@ class Manifest:
         return dataclasses.replace(self, dns=True)
 
     def grown(self, nodes: int) -> Manifest:
-        """Return a copy of this cluster configuration with more nodes. `nodes` is the new total.
-        Raise Stop if a new node would need a port above 65535.
-        """
+        """Return a copy with `nodes` nodes in total. Raise Stop if a port would be too high."""
         known = (*self.nodes, *self.lost)
         last = max(int(node.name.removeprefix("n")) for node in known)
         last_port = max(int(node.address.rpartition(":")[2]) for node in known)
@@ -152,9 +148,7 @@ class ClusterOptions:
     tls: bool | None = None
 
     def manifest(self) -> Manifest:
-        """Build the configuration of a new local cluster from the options of ``kvorum up``. Raise
-        Stop if those options are invalid.
-        """
+        """Return the manifest of a new cluster. Raise Stop if the options are invalid."""
         nodes = self.nodes or NODES_DEFAULT
         base_port = self.base_port or BASE_PORT_DEFAULT
         if base_port + nodes - 1 > PORT_MAX:
@@ -221,9 +215,7 @@ class LocalCluster:
 
     @property
     def data_option(self) -> str:
-        """The text `` --data DIRECTORY`` to append to a suggested shell command, or "" if this
-        cluster is in the default directory.
-        """
+        """`` --data DIRECTORY`` for a suggested command, or "" for the default directory."""
         return "" if self.directory == Path(DATA_DEFAULT) else f" --data {as_typed(self.directory)}"
 
     @classmethod
@@ -302,12 +294,13 @@ class LocalCluster:
         """
         alive = {child.pid for child in self._children if child.poll() is None}
         lines = command_lines()
-        processes = {
-            node.name: {pid for pid, line in lines.items() if self._is_process_of(node, pid, line)}
-            | (alive & {self.pid_of(node.name)})
-            for node in self.manifest.nodes
-        }
-        return {name: pids for name, pids in processes.items() if pids}
+        processes = {}
+        for node in self.manifest.nodes:
+            pids = {pid for pid, line in lines.items() if self._is_process_of(node, pid, line)}
+            pids |= alive & {self.pid_of(node.name)}
+            if pids:
+                processes[node.name] = pids
+        return processes
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
         """Extend the cluster to `nodes` nodes, and start those `newcomers` (from `Manifest.grown`)
@@ -328,8 +321,7 @@ class LocalCluster:
         self._save()
 
     def exclude_lost_nodes(self) -> list[str]:
-        """Remove the nodes that ``recover --force-new-cluster`` excluded from this local cluster's
-        node list. Return their names.
+        """Drop the nodes that ``recover --force-new-cluster`` excluded, and return their names.
 
         Raise Stop if one of them is still running.
         """
@@ -355,10 +347,7 @@ class LocalCluster:
         return left_out
 
     def _move_aside(self, node: LocalNode, reason: str) -> None:
-        """Remove `node` from the local cluster's node list, and keep its data in a renamed
-        directory. `reason` is a label for the new directory name, which has the form
-        ``NODE.LABEL-NUMBER``.
-        """
+        """Drop `node` from the manifest, and rename its directory to ``NODE.REASON-NUMBER``."""
         data = self.directory / node.name
         number = 1
         while (aside := self.directory / f"{node.name}.{reason}-{number}").exists():
@@ -366,19 +355,15 @@ class LocalCluster:
         if data.exists():
             data.rename(aside)
         self._pid_file(node.name).unlink(missing_ok=True)
-        nodes = tuple(one for one in self.manifest.nodes if one.name != node.name)
+        nodes = tuple(other for other in self.manifest.nodes if other.name != node.name)
         self.manifest = dataclasses.replace(self.manifest, nodes=nodes)
 
     def has_left(self, name: str) -> bool:
-        """Return whether the node `name` was started by this process and has exited with code 0.
-        That exit code means that the node was removed from the cluster.
-        """
+        """Return whether the child `name` has exited with 0, as a removed member does."""
         return self._return_code(name) == 0
 
     def killed_by(self, name: str) -> int | None:
-        """Return the number of the signal that killed the node `name`, if this process started the
-        node. Otherwise return None.
-        """
+        """Return the signal that killed the node `name`, if it is a child of this process."""
         code = self._return_code(name)
         return -code if code is not None and code < 0 else None
 
@@ -408,11 +393,7 @@ class LocalCluster:
             raise _cannot_write(self.directory, error) from None
 
     def _certify(self) -> None:
-        """Issue any TLS certificates that the local cluster still needs, and write ``client.env``.
-
-        That file is a shell script with the connection settings for clients. If TLS is off, only
-        delete the file.
-        """
+        """Issue missing certificates and write ``client.env``. Without TLS, delete that file."""
         tls = self.tls
         if not tls:
             self.client_file.unlink(missing_ok=True)
@@ -511,7 +492,7 @@ class LocalCluster:
             start += ["--tls-ca", str(files.ca), "--tls-certificate", str(files.certificate)]
             start += ["--tls-key", str(files.key)]
         if node.joined:
-            others = (one.address for one in self.manifest.nodes if one.name != node.name)
+            others = (other.address for other in self.manifest.nodes if other.name != node.name)
             return [*start, "--join", ",".join(others)]
         return [
             *start,
@@ -548,9 +529,7 @@ class LocalCluster:
             return False
 
     def _has_data(self) -> bool:
-        """Return whether any node has a data directory or is running. If so, the options that the
-        cluster was created with can no longer be changed.
-        """
+        """Return whether any node has data or is running, which fixes the cluster's options."""
         has_data = any((self.directory / node.name).exists() for node in self.manifest.nodes)
         return has_data or bool(self.running())
 
@@ -560,9 +539,7 @@ class LocalCluster:
 
 
 def load_manifest(directory: Path) -> Manifest | None:
-    """Load ``cluster.json``, the local cluster's list of nodes and options, from `directory`.
-    Return None if there is no such file. Raise Stop if it is invalid.
-    """
+    """Load ``cluster.json``, or return None if it does not exist. Raise Stop if it is invalid."""
     path = directory / MANIFEST
     try:
         content = json.loads(path.read_bytes())
@@ -573,26 +550,15 @@ def load_manifest(directory: Path) -> Manifest | None:
                 f"kvorum supports only version {FORMAT}: use the kvorum release that wrote the "
                 "file",
             )
-        nodes, lost = (
-            tuple(
-                LocalNode(
-                    str(node["name"]),
-                    str(node["address"]),
-                    bool(node.get("joined", False)),
-                )
-                for node in found
-            )
-            for found in (content["nodes"], content.get("lost", []))
-        )
         return Manifest(
-            nodes,
+            tuple(map(_node_of, content["nodes"])),
             int(content["partitions"]),
             int(content["replicas"]),
             str(content["consensus"]),
             int(content.get("write_quorum", 0)),
             bool(content.get("dns", False)),
             bool(content.get("tls", False)),
-            lost,
+            tuple(map(_node_of, content.get("lost", []))),
         )
     except FileNotFoundError:
         return None
@@ -603,6 +569,10 @@ def load_manifest(directory: Path) -> Manifest | None:
             Exit.REFUSED,
             f"{path} is not a valid cluster manifest: restore it, or choose another --data",
         ) from None
+
+
+def _node_of(fields: dict[str, object]) -> LocalNode:
+    return LocalNode(str(fields["name"]), str(fields["address"]), bool(fields.get("joined", False)))
 
 
 def _replace(path: Path, content: str) -> None:

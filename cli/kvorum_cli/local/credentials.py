@@ -24,18 +24,12 @@ from kvorum_cli.exits import Stop
 
 DIRECTORY = "certificates"
 ADMIN = "admin"
-"""The fallback user name for the client certificate of a local cluster.
-
-It is used if the operating system's login name is missing, invalid, or the same as a node or CA
-name such as "n1" or "ca".
-"""
+"""The user name if the login name is missing or invalid, or clashes with "ca" or a node."""
 RENEWED_BEFORE = timedelta(days=30)
 
 
 def files_of_node(cluster: Path, name: str) -> Files:
-    """Return the paths of the TLS files of the node `name`: its certificate, its private key and
-    the CA certificate. `cluster` is the local cluster's directory.
-    """
+    """Return the TLS files of the node `name` in the directory `cluster`."""
     return Files(cluster.absolute() / DIRECTORY, name)
 
 
@@ -77,9 +71,7 @@ def _is_usable(files: Files, ca: Certificate) -> bool:
 
 
 def _read(files: Files) -> Certificate | None:
-    """Load an existing certificate. Return None if it is missing, unreadable or due for renewal, or
-    if its private key file is missing.
-    """
+    """Return the certificate, or None if it or its key is unusable or due for renewal."""
     if not files.key.exists() or not files.certificate.exists():
         return None
     try:

@@ -16,12 +16,10 @@ from kvorum_proto.durability import full_sync
 SYNCS = 50
 SYNC_BYTES = 4096
 SYNCING_SECONDS_MAX = 3.0
-SLOW_SYNC_MS, BAD_SYNC_MS = 10.0, 50.0
-"""The fsync times, in milliseconds, above which a disk is reported as slow.
-
-SLOW_SYNC_MS applies to the median time. BAD_SYNC_MS applies to the longest time, and is a tenth of
-the minimum election timeout.
-"""
+SLOW_SYNC_MS = 10.0
+"""The limit for the median sync time."""
+BAD_SYNC_MS = 50.0
+"""The limit for the longest sync time: a tenth of the minimum election timeout."""
 FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
 STEP_SECONDS_MAX = 0.05
@@ -65,7 +63,8 @@ def sync_times_ms(directory: Path) -> list[float]:
 
 def _disk_findings(directory: Path) -> Iterator[Finding]:
     times = sync_times_ms(directory)
-    median, worst = times[len(times) // 2], times[-1]
+    median = times[len(times) // 2]
+    worst = times[-1]
     measured = f"median {median:.1f} ms, maximum {worst:.0f} ms"
     if median > SLOW_SYNC_MS or worst > BAD_SYNC_MS:
         yield (

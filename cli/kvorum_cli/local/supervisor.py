@@ -57,9 +57,7 @@ START_SECONDS_MAX = 60.0
 DOWN = "down"
 STARTING = "starting"
 RUNNING = "running"
-"""The state shown for a node that is up but whose health is unknown, because the CLI has no
-permission to read its status.
-"""
+"""The state of a node that is up, but whose status the CLI may not read."""
 SERVING = (HEALTHY, "catching up", RUNNING)
 STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGHUP")
 
@@ -80,7 +78,7 @@ class StatusPoller:
             *(self._poll_node(node, node.name in running) for node in self._cluster.manifest.nodes)
         )
         # Hide nodes that exited because they were removed from the cluster.
-        members = {one.name for view in views if view.status for one in view.status.members}
+        members = {member.name for view in views if view.status for member in view.status.members}
         if members:
             views = [view for view in views if view.state != DOWN or view.name in members]
         self._seen -= {view.name for view in views if view.state == DOWN}
@@ -114,12 +112,10 @@ async def run_detached(
     settings: Settings,
     directory_lock: ExitStack,
 ) -> None:
-    """Start the nodes in `missing` in the background, and wait until the whole local cluster can
-    serve requests. Release `directory_lock` once the processes have started.
+    """Start the `missing` nodes, release `directory_lock`, and wait until the cluster serves.
 
-    Raise Stop if startup fails, takes longer than `START_SECONDS_MAX`, or is interrupted by a
-    termination signal. If the cluster is at least partly working after a failure or timeout, leave
-    its nodes running. In all other error cases, stop the nodes in `missing`.
+    Raise Stop after a failure, a timeout or a termination signal. The started nodes are then
+    stopped, unless the cluster works at least partly and no signal arrived.
     """
     waiting = asyncio.current_task()
     assert waiting is not None, "a coroutine runs in a task"
@@ -154,9 +150,7 @@ async def run_detached(
 
 
 async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
-    """Wait until the nodes of a local cluster can serve requests, or until startup fails or times
-    out. Return the last status of each node.
-    """
+    """Poll until the cluster serves or startup fails or times out. Return the last views."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_SECONDS_MAX
     async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls, tracing=False) as client:
@@ -164,6 +158,7 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
         while not serves(views := await watcher.poll()) and loop.time() < deadline:
             dead = _dead(cluster, views)
             left = [view for view in views if view not in dead]
+            # After a crash, stop waiting if no majority is left or the other nodes are ready.
             if dead and (2 * len(left) <= len(views) or all(map(_has_leaders, left))):
                 break
             await asyncio.sleep(REFRESH_SECONDS / 5)
@@ -171,9 +166,7 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
 
 
 def _has_leaders(view: NodeView) -> bool:
-    """Return whether the node in `view` is running and knows a leader for each of its Raft groups.
-    Alarms, such as a full disk, are ignored.
-    """
+    """Return whether the node knows a leader for each of its groups. Alarms are ignored."""
     groups = view.status.groups if view.status is not None else ()
     return view.state == RUNNING or (bool(groups) and all(group.leader for group in groups))
 
@@ -201,9 +194,7 @@ def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
 async def run_in_foreground(
     cluster: LocalCluster, settings: Settings, directory_lock: ExitStack
 ) -> None:
-    """Start all nodes of a local cluster, and keep printing their status. Stop the nodes when a
-    termination signal arrives.
-    """
+    """Start all nodes and show their status. Stop them when a termination signal arrives."""
     with _stop_signal() as stop_requested:
         try:
             cluster.start(cluster.manifest.nodes)
@@ -299,7 +290,8 @@ def _print_transition(cluster: LocalCluster, view: NodeView, settings: Settings)
         words = f"last log line: {words}"
     time = datetime.now().strftime("%H:%M:%S")
     role = f"{view.role} in term {view.term}, " if view.groups else ""
-    write_line(f"{time} {view.name}: {role}{view.state}{f': {words}' if words else ''}")
+    detail = f": {words}" if words else ""
+    write_line(f"{time} {view.name}: {role}{view.state}{detail}")
 
 
 def _all_dead(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
@@ -317,9 +309,7 @@ def _last_log_line(cluster: LocalCluster, view: NodeView) -> str:
 
 
 def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[RenderableType]:
-    """Return the parts of the ``kvorum up`` display: a summary line, the node table, the last log
-    lines of nodes that have exited, and hints.
-    """
+    """Return the headline, the node table, the last log lines of exited nodes, and hints."""
     statuses = [view.status for view in views if isinstance(view.status, NodeStatus)]
     place = f"data {cluster.directory}"
     if with_partitions := [status for status in statuses if status.partitions]:
@@ -327,8 +317,8 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
     else:
         first = f"kvorum {__version__} · {len(views)} nodes · {place}"
     parts: list[RenderableType] = [Text(first, style="bold"), node_table(views)]
-    if chosen := write_quorum_line(known_groups(statuses)):
-        parts.append(Text(chosen))
+    if quorum_line := write_quorum_line(known_groups(statuses)):
+        parts.append(Text(quorum_line))
     dead = [view for view in views if view.state == DOWN]
     parts += [Text(_last_log_line(cluster, view)) for view in dead]
     if dead:
@@ -351,9 +341,7 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
 
 
 def program() -> str:
-    """Return the program name to show in suggested shell commands. This is "kvorum", or the
-    script's path if PATH does not lead to the running script.
-    """
+    """Return "kvorum" for suggested commands, or the path of this script if PATH misses it."""
     invoked_path = Path(sys.argv[0])
     found = shutil.which("kvorum")
     if invoked_path.name != "kvorum" or (found and Path(found).resolve() == invoked_path.resolve()):
@@ -368,7 +356,6 @@ def try_line(endpoints: str) -> str:
 
 
 def json_cluster(cluster: LocalCluster) -> dict[str, object]:
-    """Describe a local cluster for JSON output, including each node's address, PID and log file."""
     return {
         "data": str(cluster.directory),
         "endpoints": cluster.manifest.endpoints,

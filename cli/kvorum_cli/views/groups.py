@@ -28,9 +28,7 @@ BAR_LENGTH = 20
 
 
 def known_groups(statuses: Sequence[NodeStatus]) -> list[GroupStatus]:
-    """Return one status per Raft group. Use the leader's report if there is one, otherwise the
-    report with the highest term and commit index.
-    """
+    """Return the most authoritative report on each group."""
     best: dict[int, GroupStatus] = {}
     for status in statuses:
         for group in status.groups:
@@ -55,9 +53,7 @@ def names_of(statuses: Sequence[NodeStatus]) -> dict[int, str]:
 
 
 def group_table(target: Console, statuses: Sequence[NodeStatus]) -> Table:
-    """Return a table with one row per Raft group. It shows terms and log indexes if the cluster has
-    one partition, and otherwise each group's replicas.
-    """
+    """Return one row per group: its log if there is one partition, and otherwise its replicas."""
     groups = known_groups(statuses)
     if sum(group.group != CATALOG_GROUP for group in groups) <= 1:
         return side_by_side(target, LOG_COLUMNS, list(map(log_row, groups)))
@@ -66,7 +62,6 @@ def group_table(target: Console, statuses: Sequence[NodeStatus]) -> Table:
 
 
 def log_row(group: GroupStatus) -> tuple[str, ...]:
-    """Return the status table row for a Raft group, with its leader, term and log indexes."""
     return (
         _title(group),
         group.leader or "none",
@@ -80,11 +75,9 @@ def log_row(group: GroupStatus) -> tuple[str, ...]:
 
 
 def holder_row(group: GroupStatus, names: Mapping[int, str]) -> tuple[str, ...]:
-    """Return the table cells for a Raft group: its leader, its replicas, how many log entries the
-    slowest replica is behind, and its revision.
-    """
-    holders = sorted(names.get(one.identity, "?") for one in group.replicas)
-    lags = [group.log_last - one.matched for one in group.replicas]
+    """Return the cells of `HOLDER_COLUMNS`. The lag is that of the slowest replica, in entries."""
+    holders = sorted(names.get(replica.identity, "?") for replica in group.replicas)
+    lags = [group.log_last - replica.matched for replica in group.replicas]
     return (
         _title(group),
         group.leader or "none",
@@ -95,24 +88,23 @@ def holder_row(group: GroupStatus, names: Mapping[int, str]) -> tuple[str, ...]:
 
 
 def write_quorum_line(groups: Sequence[GroupStatus]) -> str:
-    """Describe the write quorum, the number of replicas that must store each write. Return "" if it
-    is the usual majority.
+    """Describe the write quorum, or return "" if it is the usual majority.
 
     If partitions differ during a membership change, describe the smallest write quorum.
     """
     voters = {
-        group.group: sum(one.role == "voter" for one in group.replicas)
+        group.group: sum(replica.role == "voter" for replica in group.replicas)
         for group in groups
         if group.group != CATALOG_GROUP
     }
-    chosen = [
+    unusual = [
         group
         for group in groups
-        if (held := voters.get(group.group)) and group.write_quorum not in (0, held // 2 + 1)
+        if (count := voters.get(group.group)) and group.write_quorum not in (0, count // 2 + 1)
     ]
-    if not chosen:
+    if not unusual:
         return ""
-    least = min(chosen, key=lambda group: (group.write_quorum, -group.election_quorum))
+    least = min(unusual, key=lambda group: (group.write_quorum, -group.election_quorum))
     return (
         f"a write is kept by {least.write_quorum} of {voters[least.group]} nodes and survives the "
         f"loss of {least.write_quorum - 1}; a new leader needs {least.election_quorum}"
@@ -128,7 +120,7 @@ def _title(group: GroupStatus) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A change of one Raft group's replicas that is in progress: the nodes being added and removed.
+    """A change of one group's replicas that is in progress.
 
     `caught_up` is the fraction of the log that the slowest new replica has, or None if no replica
     is being added.
@@ -152,18 +144,18 @@ def moves(statuses: Sequence[NodeStatus]) -> list[Move]:
         if group.role != "leader":
             continue
         newcomers = [
-            one
-            for one in group.replicas
-            if one.role == "learner" and one.identity not in permanent_learners
+            replica
+            for replica in group.replicas
+            if replica.role == "learner" and replica.identity not in permanent_learners
         ]
-        leaving = [one for one in group.replicas if one.role == "outgoing"]
+        leaving = [replica for replica in group.replicas if replica.role == "outgoing"]
         if newcomers or leaving or group.waiting:
-            least = min((one.matched for one in newcomers), default=None)
+            least = min((replica.matched for replica in newcomers), default=None)
             found.append(
                 Move(
                     group.group,
-                    tuple(names.get(one.identity, "?") for one in newcomers),
-                    tuple(names.get(one.identity, "?") for one in leaving),
+                    tuple(names.get(replica.identity, "?") for replica in newcomers),
+                    tuple(names.get(replica.identity, "?") for replica in leaving),
                     None if least is None else min(1.0, least / max(1, group.log_last)),
                     group.waiting,
                 )
@@ -172,9 +164,6 @@ def moves(statuses: Sequence[NodeStatus]) -> list[Move]:
 
 
 def move_table(target: Console, found: Sequence[Move]) -> Table:
-    """Return a table for the terminal that shows the membership changes in progress. Each row shows
-    one Raft group and the nodes that are being added to it or removed from it.
-    """
     rows = [
         (
             str(move.group),

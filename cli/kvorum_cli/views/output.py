@@ -62,8 +62,8 @@ def as_typed(word: str | Path) -> str:
 
 
 def name_of(word: str) -> str | bytes:
-    r"""Return the command-line argument `word` as str if it is valid UTF-8, otherwise as bytes. A
-    str is preferred because it is more readable in the SDK's error messages.
+    """Return the argument `word` as str if it is UTF-8, which reads better in errors, else as
+    bytes.
 
     >>> name_of("nightly"), name_of("\udcff")
     ('nightly', b'\xff')
@@ -82,8 +82,7 @@ def _escape_character(character: str) -> str:
 
 
 def json_field(name: str, value: bytes) -> dict[str, str]:
-    r"""Return `{name: value}` for JSON output. If `value` is not UTF-8, encode it as base64 and add
-    a second field that names the encoding.
+    """Return `{name: value}`, with base64 and an encoding field if `value` is not UTF-8.
 
     >>> json_field("value", b"hello"), json_field("value", b"\xff")
     ({'value': 'hello'}, {'value': '/w==', 'value_encoding': 'base64'})

@@ -13,28 +13,37 @@ import math
 from collections.abc import Iterator, Mapping
 from html import escape
 
+from kvorum_cli.views.output import counted
 from kvorum_cli.views.ring_view import PartitionView, RingView
 
-WIDTH, MARGIN = 960, 36
-RADIUS, BAND, ARC, ARC_STEP = 250.0, 46.0, 9.0, 14.0
+WIDTH = 960
+MARGIN = 36
+RADIUS = 250.0
+BAND = 46.0
+"""The width of the outer band."""
+ARC = 9.0
+"""The width of an inner arc."""
+ARC_STEP = 14.0
 CENTRE = MARGIN + RADIUS + 18
-NODES_LEFT, NODES_TOP, NODE_STEP, BAR_WIDTH = 2 * CENTRE + 24, 118, 44, 150
+NODES_LEFT = 2 * CENTRE + 24
+NODES_TOP = 118
+NODE_STEP = 44
+BAR_WIDTH = 150
 GAP = 0.012
-"""The gap between neighbouring partitions in the ring diagram, in radians, measured at the ring's
-outer edge.
-"""
+"""The gap between neighbouring partitions, in radians at the outer edge."""
 LABELLED_MAX = 128
 """The maximum number of partitions that are labelled with their numbers."""
 
-FIRST_HUE, HUE_STEP = 212, 137.5
+FIRST_HUE = 212
+HUE_STEP = 137.5
 """Hues advance by the golden angle, so that each differs clearly from the earlier ones."""
+
+# Each pair has the colour for the light theme, and then for the dark theme.
 NODE_COLOURS = ("hsl({hue:.0f},62%,44%)", "hsl({hue:.0f},66%,64%)")
-BACKGROUND, FOREGROUND, MUTED, RULE = (
-    ("#ffffff", "#12161c"),
-    ("#1f2430", "#e6e9ee"),
-    ("#667080", "#98a2b0"),
-    ("#e1e4ea", "#2d343f"),
-)
+BACKGROUND = ("#ffffff", "#12161c")
+FOREGROUND = ("#1f2430", "#e6e9ee")
+MUTED = ("#667080", "#98a2b0")
+RULE = ("#e1e4ea", "#2d343f")
 
 
 def draw(view: RingView) -> str:
@@ -57,21 +66,16 @@ def draw(view: RingView) -> str:
     )
 
 
-def _style(nodes: int, paper: int) -> str:
-    """Return the CSS for the SVG diagram of ``kvorum ring``, which shows the nodes that store each
-    partition.
-
-    `nodes` is the number of nodes; each gets its own colour. `paper` is 0 for the light theme and 1
-    for the dark theme.
-    """
+def _style(nodes: int, theme: int) -> str:
+    """Return the CSS, with one colour for each of `nodes`. `theme` is 0 (light) or 1 (dark)."""
     rules = [
-        f".paper{{fill:{BACKGROUND[paper]}}}.none{{fill:{RULE[paper]}}}",
-        f"text{{fill:{FOREGROUND[paper]}}}.pale{{fill:{MUTED[paper]}}}"
-        f".on{{fill:{BACKGROUND[paper]}}}",
+        f".paper{{fill:{BACKGROUND[theme]}}}.none{{fill:{RULE[theme]}}}",
+        f"text{{fill:{FOREGROUND[theme]}}}.pale{{fill:{MUTED[theme]}}}"
+        f".on{{fill:{BACKGROUND[theme]}}}",
     ]
     for number in range(nodes):
         hue = (FIRST_HUE + number * HUE_STEP) % 360
-        rules.append(f".n{number}{{fill:{NODE_COLOURS[paper].format(hue=hue)}}}")
+        rules.append(f".n{number}{{fill:{NODE_COLOURS[theme].format(hue=hue)}}}")
     return "".join(rules)
 
 
@@ -95,7 +99,7 @@ def _ring(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
             yield text(x, y + size * 0.35, str(part.group), size=size, anchor="middle", kind="on")
         yield "</g>"
     copies = max((len(part.replicas) for part in view.partitions), default=0)
-    below = f"{copies} replica{'' if copies == 1 else 's'} each"
+    below = f"{counted(copies, 'replica')} each"
     yield text(CENTRE, CENTRE - 2, str(count), size=52, anchor="middle", weight=700)
     noun = "partition" if count == 1 else "partitions"
     yield text(CENTRE, CENTRE + 24, noun, size=15, anchor="middle")
@@ -110,9 +114,7 @@ def _describe_partition(part: PartitionView) -> str:
 
 
 def _point(angle: float, radius: float) -> tuple[float, float]:
-    """Return the SVG coordinates of the point at distance `radius` from the centre of the circular
-    partition diagram. `angle` is in radians, clockwise from the top.
-    """
+    """Return the coordinates at `radius` and `angle`, in radians clockwise from the top."""
     return CENTRE + radius * math.sin(angle), CENTRE - radius * math.cos(angle)
 
 
@@ -121,9 +123,13 @@ def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> st
     neighbouring segments have the same width at every radius.
     """
     gap = min(GAP, (end - begin) / 4) * RADIUS / 2
-    outer, inner = gap / radius, gap / (radius - width)
-    a, b = _point(begin + outer, radius), _point(end - outer, radius)
-    c, d = _point(end - inner, radius - width), _point(begin + inner, radius - width)
+    outer = gap / radius
+    inner = gap / (radius - width)
+    # The corners, clockwise from the start of the outer edge.
+    a = _point(begin + outer, radius)
+    b = _point(end - outer, radius)
+    c = _point(end - inner, radius - width)
+    d = _point(begin + inner, radius - width)
     large = int(end - begin > math.pi)
     return (
         f'<path class="{kind}" d="M{a[0]:.2f} {a[1]:.2f}'
@@ -136,9 +142,7 @@ def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> st
 
 
 def _nodes(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
-    """Yield the SVG elements of one row per node. Each row has a bar for the node's number of
-    replicas, and a darker bar for the number of partitions that it leads.
-    """
+    """Yield one row per node, with a bar for its replicas and a darker one for its leaderships."""
     left = NODES_LEFT
     yield text(left, 56, "Replicas by node", size=20, weight=700)
     legend = "outer ring: leaders; inner rings: other replicas"

@@ -1,7 +1,7 @@
 """The data that ``kvorum ring`` displays as a table, JSON or SVG: which nodes store each partition.
 
 The list of partitions comes from the node with the most recent cluster metadata. The leaders come
-from the status that the nodes report for each Raft group. Nodes are sorted by name.
+from the status that the nodes report for each group. Nodes are sorted by name.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from kvorum import NodeStatus
 from kvorum_cli.internals import CATALOG_GROUP
 from kvorum_cli.views.groups import known_groups
+from kvorum_cli.views.output import counted
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +48,13 @@ class NodeShare:
 
 @dataclass(frozen=True, slots=True)
 class RingView:
-    """The data that ``kvorum ring`` displays: all partitions, and how many each node stores."""
+    """All partitions, and the share of each node."""
 
     partitions: tuple[PartitionView, ...]
     nodes: tuple[NodeShare, ...]
 
     @classmethod
     def of(cls, statuses: Sequence[NodeStatus]) -> RingView:
-        """Build the view of which nodes store each partition, from the nodes' `statuses`."""
         newest = max(statuses, key=_catalog_index)
         members = [member for member in newest.members if not member.expected]
         names = {member.address: member.name for member in members}
@@ -79,23 +79,21 @@ class RingView:
 
     @property
     def summary(self) -> str:
-        """One line that summarizes how the partitions are distributed over the nodes.
-
-        It has the partition count, and the minimum and maximum numbers of replicas and leaders per
-        node.
-        """
+        """One line with the number of partitions, and the range of replicas and leaders per node."""
         count = len(self.partitions)
         copies = max((len(part.replicas) for part in self.partitions), default=0)
         held = _spread([node.replicas for node in self.nodes])
         led = _spread([node.leaders for node in self.nodes])
         return (
-            f"{count} partition{'' if count == 1 else 's'} with {copies} "
-            f"replica{'' if copies == 1 else 's'} each; a node holds {held} and leads {led}"
+            f"{counted(count, 'partition')} with {counted(copies, 'replica')} each; "
+            f"a node holds {held} and leads {led}"
         )
 
 
 def _catalog_index(status: NodeStatus) -> int:
-    return max((one.applied for one in status.groups if one.group == CATALOG_GROUP), default=0)
+    return max(
+        (group.applied for group in status.groups if group.group == CATALOG_GROUP), default=0
+    )
 
 
 def _spread(counts: Sequence[int]) -> str:

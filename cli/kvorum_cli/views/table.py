@@ -11,6 +11,7 @@ for ``grep`` and ``awk``.
 from __future__ import annotations
 
 import io
+import math
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from rich.table import Table
 
 from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
 from kvorum_cli.internals import CATALOG_GROUP
+from kvorum_cli.views.output import counted
 from kvorum_proto.amounts import human_size
 
 HEALTHY = "healthy"
@@ -65,20 +67,16 @@ class NodeView:
 
     @property
     def groups(self) -> tuple[GroupStatus, ...]:
-        """The status of each partition's Raft group on this node. The catalog group, which stores
-        cluster metadata, is excluded.
-        """
+        """The node's groups, without the catalog."""
         if self.status is None:
             return ()
         return tuple(group for group in self.status.groups if group.group != CATALOG_GROUP)
 
     @property
     def lag(self) -> int | None:
-        """The number of committed log entries that the node has not applied yet, in the partition
-        where it is furthest behind.
+        """The most committed entries that the node has not applied in a partition that it follows.
 
-        Partitions that the node leads do not count. None if there are no others, or if the node's
-        status is unknown.
+        None if it follows no partition, or if its status is unknown.
         """
         lags = {} if self.status is None else self.status.lags(self.cluster)
         return max((lag for group, lag in lags.items() if group != CATALOG_GROUP), default=None)
@@ -108,17 +106,13 @@ def short_cluster_id(cluster_id: bytes) -> str:
 
 
 def headline(status: NodeStatus, *places: str) -> str:
-    """Return a summary line with the version, cluster ID, protocol and partition count in `status`.
-
-    The count is omitted if the node does not know the partitions yet. Any further arguments are
-    appended to the line as extra fields.
-    """
+    """Return the version, cluster ID, protocol and partition count if known, and then `places`."""
     partitions = len(status.partitions)
     parts = (
         f"kvorum {status.version}",
         f"cluster {short_cluster_id(status.cluster_id)}",
         status.protocol,
-        f"{partitions} partition{'' if partitions == 1 else 's'}" if partitions else "",
+        counted(partitions, "partition") if partitions else "",
         *places,
     )
     return " · ".join(filter(None, parts))
@@ -141,9 +135,6 @@ def node_row(view: NodeView) -> tuple[str, ...]:
 
 
 def node_table(views: Iterable[NodeView]) -> Table:
-    """Return a table with one row per node: its address, role, Raft progress, disk use and
-    health.
-    """
     table = table_of(
         "NODE", "ADDRESS", "ROLE", ">TERM", ">COMMIT", ">APPLIED", ">LAG", ">DISK", "STATE"
     )
@@ -175,28 +166,30 @@ class MemberView:
 
 
 def member_views(membership: Membership, status: ClusterStatus) -> list[MemberView]:
-    """Return the members sorted by name, followed by the nodes that an operator has added but that
-    have not joined yet.
-    """
+    """Return the members sorted by name, followed by the nodes that have not joined yet."""
     nodes = {node.identity: node for node in status.nodes}
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     views = []
     for member in membership.members:
         view = NodeView(member.name, member.address, nodes.get(member.identity), "", status.nodes)
+        state = view.state
+        if member.leaving:
+            state = "leaving"
+        elif member.draining:
+            state = "draining"
+        held = sum(member.name in group.voters for group in partitions)
         views.append(
             MemberView(
                 member.name,
                 member.address,
                 "learner" if member.learner else "voter",
-                "leaving" if member.leaving else "draining" if member.draining else view.state,
+                state,
                 view.lag,
                 f"{member.identity:016x}",
                 member.supported_level,
                 zone=member.zone,
                 weight=member.weight,
-                partitions=sum(member.name in one.voters for one in partitions)
-                if len(partitions) > 1
-                else None,
+                partitions=held if len(partitions) > 1 else None,
             )
         )
     expected = [
@@ -213,9 +206,7 @@ def member_views(membership: Membership, status: ClusterStatus) -> list[MemberVi
 
 
 def member_table(views: Iterable[MemberView]) -> Table:
-    """Return the table of cluster members. If there are several partitions, it also shows each
-    member's zone, weight and number of partitions.
-    """
+    """Return the table of members. With several partitions, it also shows their placement."""
     views = list(views)
     is_spread = any(view.partitions is not None for view in views)
     spread = ("ZONE", ">WEIGHT", ">PARTITIONS") if is_spread else ()
@@ -258,8 +249,9 @@ def side_by_side(target: Console, columns: Sequence[str], rows: Sequence[Sequenc
     if not target.is_terminal or len(rows) <= LONG_TABLE_ROWS:
         return whole
     width = Measurement.get(target, target.options, whole).maximum + PARTS_GAP
-    parts = max(1, min((target.width + PARTS_GAP) // width, -(-len(rows) // LONG_TABLE_ROWS)))
-    length = -(-len(rows) // parts)
+    fitting = max(1, (target.width + PARTS_GAP) // width)
+    parts = min(fitting, math.ceil(len(rows) / LONG_TABLE_ROWS))
+    length = math.ceil(len(rows) / parts)
     grid = Table.grid(padding=(0, PARTS_GAP, 0, 0))
     grid.add_row(
         *(_filled(columns, rows[first : first + length]) for first in range(0, len(rows), length))
@@ -281,11 +273,10 @@ def table_of(*columns: str) -> Table:
     """
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for column in columns:
-        justify = "right" if column.startswith(">") else "left"
         last = column == columns[-1]
         table.add_column(
             column.removeprefix(">"),
-            justify="right" if justify == "right" else "left",
+            justify="right" if column.startswith(">") else "left",
             no_wrap=not last,
             overflow="ellipsis",
         )

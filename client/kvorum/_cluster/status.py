@@ -57,8 +57,8 @@ def _group(message: wire.GroupStatus) -> GroupStatus:
         compared_log_time_ms=message.compared_log_time,
         waiting=message.waiting,
         replicas=tuple(
-            ReplicaStatus(one.replica, one.identity, one.role, one.matched)
-            for one in message.replicas
+            ReplicaStatus(replica.replica, replica.identity, replica.role, replica.matched)
+            for replica in message.replicas
         ),
         write_quorum=message.write_quorum,
         election_quorum=message.election_quorum,
@@ -138,8 +138,8 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         loop_lag_ms=message.loop_lag_ms,
         alarms=tuple(message.alarms),
         partitions=tuple(
-            Partition(one.group, one.token_first, one.token_last, one.leader, tuple(one.replicas))
-            for one in message.table.partitions
+            Partition(row.group, row.token_first, row.token_last, row.leader, tuple(row.replicas))
+            for row in message.table.partitions
         ),
         answered=message.answered,
         dns_answered=message.dns_answered,
@@ -170,7 +170,7 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         storage_quota_exceeded=message.storage_quota_exceeded,
         auth_enabled=message.auth_enabled,
         administrators=message.administrators,
-        limits=tuple(_limit(message.name, one) for one in message.limits),
+        limits=tuple(_limit(message.name, limit) for limit in message.limits),
         archive_lag_seconds=message.archive_lag_seconds if has_archive else None,
         archive_interval_seconds=message.archive_interval_seconds,
         archives=tuple(map(_archive, message.archives)),
@@ -194,8 +194,12 @@ async def node_status(
 
 
 def endpoint_of(node: NodeStatus) -> str:
-    """Return the endpoint for further calls to `node`."""
-    own = next((one.address for one in node.members if one.identity == node.identity), "")
+    """Return the endpoint for further calls to `node`.
+
+    An endpoint other than the node's own address may be a load balancer, so it is pinned to the
+    member.
+    """
+    own = next((member.address for member in node.members if member.identity == node.identity), "")
     if own in ("", node.endpoint) or len(node.members) == 1 or node.level < RELAY_LEVEL:
         return node.endpoint
     pinned = PinnedEndpoint(node.endpoint)
@@ -204,9 +208,7 @@ def endpoint_of(node: NodeStatus) -> str:
 
 
 def foreign_reason(node: NodeStatus, cluster_id: bytes) -> str | None:
-    """Return an error message if `node` belongs to a cluster other than `cluster_id`. Return None
-    if the IDs match or either one is not known yet.
-    """
+    """Return an error message if both cluster IDs are known and differ."""
     if not cluster_id or node.cluster_id in (b"", cluster_id):
         return None
     return f"belongs to another cluster, {node.cluster_id.hex()}"
@@ -287,17 +289,16 @@ async def compare_states(
     wait_timeout: float,
     cluster_id: bytes = b"",
 ) -> tuple[StateComparison, ...]:
-    """Check whether the replicas of each Raft group store identical data. Retry after leader
-    changes.
+    """Check whether the replicas of each group store identical data. Retry after leader changes.
 
-    `timeout` limits each request. Raises `Unavailable` if a group has no result within
+    `timeout` limits each request. Raise `Unavailable` if a group has no result within
     `wait_timeout`.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait_timeout
     queried: dict[int, tuple[int, int]] = {}
-    """Maps each Raft group to its leader's (term, last log index) at the time when this function
-    asked that leader to compare the data of the group's replicas.
+    """The term and last log index of each group's leader when it was first seen. Only a result at a
+    later index reflects the state after this call started.
     """
     requested: set[tuple[int, int, int]] = set()
     """The group, term and index of the latest result at each request that a leader received."""
@@ -315,7 +316,8 @@ async def compare_states(
             elif _finding_index(replica) > log_end:
                 found[group] = _comparison(name, replica)
                 until = wait_until.setdefault(group, min(deadline, loop.time() + LATE_HASH_SECONDS))
-                is_waiting |= loop.time() < until and _awaits_late_hash(replica, status)
+                if loop.time() < until and _awaits_late_hash(replica, status):
+                    is_waiting = True
             # A check that was already in the log absorbs the request, so its result causes a retry.
             attempt = (group, replica.term, _finding_index(replica))
             if group not in found and attempt not in requested:
@@ -338,10 +340,7 @@ async def compare_states(
 
 
 async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> bool:
-    """Request that the leader at `endpoint` check whether its replicas store identical data.
-
-    Return False if the leader is unreachable.
-    """
+    """Request a comparison from the leader at `endpoint`. Return False if it is unreachable."""
     payload = wire.CompareRequest().SerializeToString()
     try:
         await request(dial, endpoint, "Cluster/CompareStates", payload, timeout)
@@ -354,17 +353,17 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> bool
 
 
 def _finding_index(replica: GroupStatus) -> int:
-    """Return the Raft log index at which a group's replicas were last checked for identical data,
-    or 0 if they never were. `replica` is the status report of one replica in the group.
-    """
+    """Return the log index of the last comparison that `replica` reports, or 0 if none."""
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0
 
 
 def _awaits_late_hash(leader: GroupStatus, status: ClusterStatus) -> bool:
     """Return whether the result at `leader` lacks a replica, although all of them are running."""
-    replicas = [one for node in status.nodes for one in node.groups if one.group == leader.group]
-    running = sum(not one.rebuilding for one in replicas)
+    replicas = [
+        replica for node in status.nodes for replica in node.groups if replica.group == leader.group
+    ]
+    running = sum(not replica.rebuilding for replica in replicas)
     # Every release appends the missing replicas to the result in a clause that starts like this.
     return ", no " in leader.comparison and not leader.differs and running >= len(leader.replicas)
 
@@ -377,9 +376,7 @@ def _comparison(leader: str, replica: GroupStatus) -> StateComparison:
 
 
 def _leaders(status: ClusterStatus) -> dict[int, tuple[str, str, GroupStatus]]:
-    """Return a dict that maps each Raft group to its leader's endpoint, node name and replica
-    status.
-    """
+    """Return the endpoint, node name and replica status of each group's leader."""
     leaders = [
         (replica, node)
         for node in status.nodes
@@ -429,13 +426,18 @@ def has_leaders(groups: Iterable[int], status: ClusterStatus) -> bool:
     A leader's own claim is not enough, because it may have been deposed.
     """
     leaders = _leaders(status)
-    terms = {(node.identity, one.group): one.term for node in status.nodes for one in node.groups}
+    terms = {
+        (node.identity, replica.group): replica.term
+        for node in status.nodes
+        for replica in node.groups
+    }
     for group in groups:
         if group not in leaders:
             return False
         _, _, leader = leaders[group]
-        voters = [one.identity for one in leader.replicas if one.role != "learner"]
-        if 2 * sum(terms.get((voter, group)) == leader.term for voter in voters) <= len(voters):
+        voters = [replica.identity for replica in leader.replicas if replica.role != "learner"]
+        agreeing = [voter for voter in voters if terms.get((voter, group)) == leader.term]
+        if 2 * len(agreeing) <= len(voters):
             return False
     return True
 
