@@ -1,3 +1,5 @@
-"""``kvorum mirror``: copy keys from one etcd or kvorum cluster to another, then keep copying every
-later change.
+"""``kvorum mirror``: copy keys between etcd or kvorum clusters, and follow their changes.
+
+The mirror reads the *source* and writes the *destination*. A *conflict* is a change that another
+client makes to a mirrored key in the destination; ``marker`` explains how it is detected.
 """

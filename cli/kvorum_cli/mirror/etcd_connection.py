@@ -99,14 +99,17 @@ class EtcdConnection:
     async def _with_failover(
         self, attempt: Callable[[grpc.aio.Channel, Metadata], Awaitable[T]]
     ) -> T:
-        """Call the function `attempt` and return its result. After a retryable failure, try the
-        next endpoint. Raise `Interrupted` after the timeout, but only after at least two tries per
-        endpoint.
+        """Call `attempt`, and retry it on the next endpoint after a temporary failure.
+
+        Raise `Interrupted` after the timeout, but only after at least two tries per endpoint.
         """
-        side, reasons = self._side, {}
-        deadline, attempts = time.monotonic() + side.timeout, 0
+        side = self._side
+        reasons = {}
+        deadline = time.monotonic() + side.timeout
+        attempts = 0
         while attempts < 2 * len(side.endpoints) or time.monotonic() < deadline:
-            endpoint, attempts = self.endpoint, attempts + 1
+            endpoint = self.endpoint
+            attempts += 1
             try:
                 return await attempt(*await self._prepare(endpoint))
             except (StreamBroken, TimeoutError) as broken:
@@ -133,7 +136,10 @@ class EtcdConnection:
             if self._token is None and self._side.user:
                 self._token = await self._log_in(channel)
         # With hasleader, a member that is cut off from its cluster ends the watch.
-        return channel, (("hasleader", "true"), *([("token", self._token)] if self._token else []))
+        metadata: Metadata = (("hasleader", "true"),)
+        if self._token:
+            metadata += (("token", self._token),)
+        return channel, metadata
 
     async def _log_in(self, channel: grpc.aio.Channel) -> str:
         request = etcd.AuthenticateRequest(name=self._side.user, password=self._side.password)
@@ -168,12 +174,11 @@ class EtcdConnection:
 
     def _leave(self, endpoint: str) -> None:
         if endpoint == self.endpoint:  # concurrent calls fail together, but rotate only once
-            self.endpoint, self._token = next(self._rotation), None
+            self.endpoint = next(self._rotation)
+            self._token = None
 
     def _handle_failure(self, endpoint: str, status: grpc.StatusCode | None, text: str) -> None:
-        """Handle a failed gRPC call to etcd. If a retry can help, switch to the next endpoint.
-        Otherwise raise an exception chosen by the call's status code and error text.
-        """
+        """Switch to the next endpoint if a retry can help, or else raise."""
         side = self._side
         line = f"the {side.name} rejected a request: {text}"
         if any(phrase in text for phrase in LOGIN_PHRASES):

@@ -22,17 +22,13 @@ from kvorum_proto import etcd_pb2 as etcd
 FIRST_PAGE_KEYS = 16
 PAGE_KEYS_MAX = 4096
 PAGE_BYTES = 4 << 20
-"""The target size in bytes of one response when a key range is read from etcd.
-
-etcd accepts only a limit on the number of keys, so the reader estimates how many keys fit.
-"""
+"""The target size of a page. etcd limits only the number of keys, so that is estimated."""
 
 
 class EtcdStore:
-    """A mirror's connection to a cluster through etcd's gRPC API.
+    """The `Store` for etcd's API, which shows every cluster as the single partition 1.
 
-    `probe_key` is read when connecting, to learn the cluster ID. It can be any key that the user is
-    allowed to read.
+    `probe_key` is any key that the user may read. Reading it reveals the cluster ID.
     """
 
     def __init__(self, side: Side, probe_key: bytes) -> None:
@@ -43,33 +39,25 @@ class EtcdStore:
         self.partitions = 1
 
     async def connect(self) -> None:
-        """Contact the cluster and set ``cluster_id``."""
         await self.revisions(self._probe_key)
         self.cluster_id = self._connection.cluster_id
 
     async def close(self) -> None:
-        """Close all connections."""
         await self._connection.close()
 
     async def revisions(self, prefix: bytes) -> Revisions:
-        """Return the current revision of each partition. An etcd cluster counts as one partition,
-        so the result is ``{1: revision}``.
-        """
         request = etcd.RangeRequest(key=prefix or b"\x01", count_only=True)
         return {1: (await self._range(request)).header.revision}
 
     async def count(self, prefix: bytes) -> int:
-        """Return the current number of keys with `prefix`."""
         key, end = range_of(prefix)
         return (await self._range(etcd.RangeRequest(key=key, range_end=end, count_only=True))).count
 
     async def get(self, key: bytes, revision: int = 0) -> Entry | None:
-        """Return `key` as of `revision` (0 = now), or None if it does not exist."""
         found = (await self._range(etcd.RangeRequest(key=key, revision=revision))).kvs
         return _entry_of(found[0]) if found else None
 
     async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the keys with `prefix` as of `revisions`, in key order."""
         key, end = range_of(prefix)
         request = etcd.RangeRequest(
             key=key, range_end=end, revision=revisions[1], limit=FIRST_PAGE_KEYS
@@ -91,12 +79,8 @@ class EtcdStore:
             request.key = page.kvs[-1].key + b"\x00"
 
     async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
-        """Watch the keys with `prefix`, and yield their changes in batches.
-
-        `after` maps each partition to a revision; only newer changes are yielded. An etcd cluster
-        counts as a single partition with the number 1.
-        """
-        (key, end), last_event = range_of(prefix), after[1]
+        key, end = range_of(prefix)
+        last_event = after[1]
         while True:
             # etcd before 3.4.25 may report progress ahead of events, so never resume from there.
             create = etcd.WatchCreateRequest(key=key, range_end=end, start_revision=last_event + 1)
@@ -116,22 +100,17 @@ class EtcdStore:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def put(self, entry: Entry) -> int:
-        """Write one key unconditionally, and return the revision of the write."""
         request = _operation_of(entry).request_put
         response = await self._connection.call("KV/Put", request, etcd.PutResponse)
         return int(response.header.revision)
 
     async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
-        """Put or delete `entries` atomically if the key ``expected.key`` has the value
-        ``expected.value``. Return the revision of the write, or 0 if the comparison fails.
-        """
         compare = etcd.Compare(key=expected.key, target=etcd.Compare.VALUE, value=expected.value)
         request = etcd.TxnRequest(compare=[compare], success=map(_operation_of, entries))
         response = await self._connection.call("KV/Txn", request, etcd.TxnResponse)
         return int(response.header.revision) if response.succeeded else 0
 
     async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
-        """Return the state of `lease`, or None if it has ended."""
         response = await self._connection.call(
             "Lease/LeaseTimeToLive",
             etcd.LeaseTimeToLiveRequest(ID=lease, keys=with_keys),
@@ -140,7 +119,6 @@ class EtcdStore:
         return LeaseState(response.grantedTTL, response.keys) if response.grantedTTL else None
 
     async def grant(self, lease: int, ttl: float) -> bool:
-        """Create a lease with the id `lease`. Return False if that id is already in use."""
         request = etcd.LeaseGrantRequest(ID=lease, TTL=math.ceil(ttl))
         try:
             await self._connection.call("Lease/LeaseGrant", request, etcd.LeaseGrantResponse)
@@ -151,7 +129,6 @@ class EtcdStore:
         return True
 
     async def renew(self, lease: int) -> bool:
-        """Restart the TTL of `lease`. Return False if the lease has ended."""
         response = await self._connection.call(
             "Lease/LeaseKeepAlive",
             etcd.LeaseKeepAliveRequest(ID=lease),
@@ -173,7 +150,8 @@ def range_of(prefix: bytes) -> tuple[bytes, bytes]:
     ((b'a/', b'a0'), (b'a\xff', b'b'), (b'\x00', b'\x00'))
     """
     stem = prefix.rstrip(b"\xff")
-    return prefix or b"\x00", stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\x00"
+    end = stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\x00"
+    return prefix or b"\x00", end
 
 
 async def _watch_requests(create: etcd.WatchCreateRequest) -> AsyncIterator[bytes]:

@@ -24,16 +24,14 @@ BATCH_EVENTS_MAX = 1000
 
 
 class KvorumStore:
-    """A mirror's connection to a kvorum cluster. It uses the kvorum SDK, which handles failover,
-    retries and login.
-    """
+    """The `Store` for kvorum's own protocol. The SDK handles failover, retries and login."""
 
     def __init__(self, side: Side) -> None:
         self._side = side
         self.cluster_id = 0
         self.partitions = 1
         self._partition_keys: list[bytes] = []
-        tls = side.tls and kvorum.TLS(side.tls.ca, side.tls.certificate, side.tls.key)
+        tls = kvorum.TLS(side.tls.ca, side.tls.certificate, side.tls.key) if side.tls else None
         with self._translating_errors():
             self._client = kvorum.AsyncClient(
                 side.endpoints,
@@ -45,7 +43,6 @@ class KvorumStore:
             )
 
     async def connect(self) -> None:
-        """Contact the cluster, and set ``cluster_id`` and ``partitions``."""
         with self._translating_errors():
             self.partitions = len(await self._client.partitions())
             status = await self._client.cluster_status()
@@ -56,45 +53,36 @@ class KvorumStore:
         self.cluster_id = int.from_bytes(status.nodes[0].cluster_id[:8], "big")
 
     async def close(self) -> None:
-        """Close all connections."""
         await self._client.close()
 
     async def revisions(self, prefix: bytes) -> Revisions:
-        """Return the current revision of each partition that can hold keys with `prefix`."""
         # Unlike current_revision, a watch requires permissions only for the prefix.
         with self._translating_errors():
             async with self._client.watch(prefix=prefix) as watch:
                 return _position_of(watch)
 
     async def count(self, prefix: bytes) -> int:
-        """Return the current number of keys with `prefix`."""
         with self._translating_errors():
             return await self._client.count(prefix=prefix)
 
     async def get(self, key: bytes, revision: int = 0) -> Entry | None:
-        """Return `key` as of `revision` (0 = now), or None if it does not exist."""
         with self._translating_errors():
             item = await self._client.get(key, revision=revision)
         return Entry(item.key, item.value, item.lease, item.mod_revision) if item else None
 
     async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the keys with `prefix`, in key order. `revisions` maps each partition to the
-        revision at which to read that partition.
-        """
         with self._translating_errors():
             async with self._watch(prefix, revisions) as watch:
                 async for event in watch.present():
                     yield _entry_of(event)
 
     async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
-        """Watch the keys with `prefix`, and yield their changes in batches. `after` maps each
-        partition to a revision; only newer changes are yielded.
-        """
         with self._translating_errors():
             async with self._watch(prefix, after) as watch:
                 progress_at = time.monotonic()
                 while True:
-                    entries, event = [], await watch.next(timeout=PROGRESS_SECONDS / 2)
+                    entries = []
+                    event = await watch.next(timeout=PROGRESS_SECONDS / 2)
                     while event is not None:
                         entries.append(_entry_of(event))
                         is_full = len(entries) == BATCH_EVENTS_MAX
@@ -107,22 +95,17 @@ class KvorumStore:
                                 await watch.request_progress()
 
     async def put(self, entry: Entry) -> int:
-        """Write one key unconditionally, and return the revision of the write."""
         with self._translating_errors():
             put = await self._client.put(entry.key, entry.value or b"", lease=entry.lease or None)
         return put.revision
 
     async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
-        """Put or delete `entries` atomically if the key ``expected.key`` has the value
-        ``expected.value``. Return the revision of the write, or 0 if the comparison fails.
-        """
         with self._translating_errors():
             condition = self._client.value(expected.key) == expected.value
             result = await self._client.txn(when=[condition], then=map(_operation_of, entries))
         return result.revision if result.succeeded else 0
 
     async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
-        """Return the state of `lease`, or None if it has ended."""
         # Ask each partition separately: a lease of etcd's API exists in only one, and keys with a
         # ttl can have unrelated leases with the same id. Only listing the keys needs permissions.
         with self._translating_errors():
@@ -130,18 +113,18 @@ class KvorumStore:
                 await self._client.lease_info(lease, of_key=key) for key in self._partition_keys
             ]
             ttl = max((part.ttl for part in parts if part and not part.ending), default=0)
-            info = await self._client.lease_info(lease) if ttl and with_keys else None
-        return LeaseState(ttl, info.keys if info else ()) if ttl else None
+            if not ttl:
+                return None
+            info = await self._client.lease_info(lease) if with_keys else None
+        return LeaseState(ttl, info.keys if info else ())
 
     async def grant(self, lease: int, ttl: float) -> bool:
-        """Create a lease with the id `lease`. Return False if that id is already in use."""
         with self._translating_errors(), suppress(kvorum.LeaseExists):
             await self._client.grant_lease(ttl, lease=lease)
             return True
         return False
 
     async def renew(self, lease: int) -> bool:
-        """Restart the TTL of `lease`. Return False if the lease has ended."""
         with self._translating_errors(), suppress(kvorum.LeaseNotFound):
             await self._client.keep_alive(lease)
             return True

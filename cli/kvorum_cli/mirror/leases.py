@@ -30,12 +30,9 @@ class Leases:
         """The ids of the source leases whose copies in the destination are being renewed."""
 
     async def prepare(self, entries: Sequence[Entry]) -> list[Entry]:
-        """Convert `entries`, key-value pairs read from the source cluster, into the writes that
-        ``kvorum mirror`` makes in the destination cluster, and return those writes.
+        """Return the writes that copy `entries`, after copying their leases to the destination.
 
-        If a key is attached to a lease, first create a copy of that lease in the destination,
-        unless one exists. The returned entry refers to the copy. If the lease has already expired
-        or been revoked in the source, the returned entry deletes the key instead.
+        An entry whose lease has ended in the source becomes a delete.
         """
         new = {entry.lease for entry in entries if entry.lease} - self.held
         async with asyncio.TaskGroup() as group:
@@ -44,20 +41,14 @@ class Leases:
         return [self._converted(entry) if entry.lease else entry for entry in entries]
 
     async def renew_all(self) -> None:
-        """Renew, once, every lease that ``kvorum mirror`` has copied to the destination cluster.
-
-        Call this just before the mirror exits, so that each copy has its full TTL left.
-        """
+        """Renew every copy once, so that it has its full TTL left when the mirror exits."""
         async with asyncio.TaskGroup() as group:
             for lease in self.held:
                 group.create_task(self._renew(lease))
 
     async def restore(self, copy: int) -> bool:
-        """Recreate an expired lease in the cluster to which ``kvorum mirror`` copies keys.
-
-        `copy` is the ID of the expired lease. Return True on success, or False if the original
-        lease in the source cluster no longer exists.
-        """
+        """Recreate the expired lease `copy`. Return False if its original has ended too."""
+        # The id of the original may be negative; see `copied_lease`.
         originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
         return bool(originals and await self._renew(originals[0]))
 
@@ -77,9 +68,7 @@ class Leases:
         self._tasks.create_task(self._keep(lease, state.ttl))
 
     async def _check_existing(self, lease: int) -> None:
-        """Check that the destination cluster does not use the ID of the source lease `lease` for an
-        unrelated lease. If it does, raise `Stop`, which ends ``kvorum mirror`` with an error.
-        """
+        """Raise Stop if the destination uses the id of `lease` for an unrelated lease."""
         # The destination's lease is unrelated if it has a key that this mirror does not copy. The
         # exception is a key that the source's lease has too, which another mirror may have copied.
         existing = await self._destination.lease(copied_lease(lease), with_keys=True)
@@ -101,11 +90,7 @@ class Leases:
         self.held.discard(lease)
 
     async def _renew(self, lease: int) -> float:
-        """Renew the destination cluster's copy of the source lease `lease`.
-
-        Return the TTL in seconds with which the source lease was granted. If the source lease has
-        ended, renew nothing and return 0.
-        """
+        """Renew the copy of `lease` and return its TTL, or return 0 if the original has ended."""
         async with self._requests:
             if (state := await self._source.lease(lease)) is None:
                 return 0

@@ -1,8 +1,7 @@
 """Marker keys, with which ``kvorum mirror`` distinguishes its own writes from those of others.
 
-The mirror copies keys from a source cluster to a destination cluster. It keeps one bookkeeping key,
-the marker, in each partition of the destination. The mirror writes in txns that check the marker's
-value and replace it. This has three effects:
+The mirror keeps one bookkeeping key, the marker, in each partition of the destination. It writes in
+txns that check the marker's value and replace it. This has three effects:
 
 - A write that is delayed or retried cannot be applied after a later one.
 - When a second mirror replaces the marker, the writes of the first one fail.
@@ -29,67 +28,39 @@ from kvorum_cli.mirror.store import Entry, Revisions, Store, key_in_each_partiti
 
 OVERWRITE = "--overwrite replaces and deletes keys until the destination equals the source"
 OWN_REVISIONS_MAX = 100
-"""The maximum length of `Marker.own_revisions`, the list of the mirror's own recent writes."""
 
 
 class Marker(NamedTuple):
-    """A record of the last write that ``kvorum mirror`` made to one destination partition.
-
-    The record is stored under a bookkeeping key in that partition. If that key is absent or cannot
-    be parsed, all fields have their default values.
-    """
+    """The value of a marker key. An absent or invalid key has the default values."""
 
     origin: str = ""
-    """A hash of the source cluster's id and of the key prefixes that ``kvorum mirror`` excludes.
-
-    After a restart, the mirror compares this hash to recognize the records that it wrote earlier.
-    """
+    """A hash of the source's id and the excluded prefixes, which identifies earlier runs."""
     process: str = ""
+    """The random id of the mirror process that wrote the marker."""
     source_revision: int = 0
-    """The latest known revision of the cluster that ``kvorum mirror`` copies from, summed over that
-    cluster's partitions.
-    """
+    """The latest known revision of the source, summed over its partitions."""
     large_key: str = ""
-    """The hash of the key that ``kvorum mirror`` will write next, if its value is too large for a
-    txn. Otherwise "".
-
-    After a crash, the mirror uses this hash to recognize that write as its own.
-    """
+    """The hash of the key that the mirror is about to write with a plain put, if any."""
     nonce: str = ""
+    """Makes every value unique, so that a txn's comparison succeeds only once."""
     checked: int = 0
-    """The revision of the destination cluster up to which ``kvorum mirror`` has finished checking
-    for writes by other clients.
-    """
+    """The revision of the destination up to which conflicts have been ruled out."""
     own_revisions: Sequence[int] = ()
-    """The revisions at which the mirror itself recently wrote to the destination cluster.
-
-    The mirror uses them to distinguish its own writes from those of other clients.
-    """
+    """The revisions of the mirror's own writes after `checked`."""
     revision: int = 0
-    """The revision at which this record was stored in the destination cluster.
-
-    It comes from the key's metadata and is not part of the stored JSON.
-    """
+    """The revision of the marker key, from its metadata."""
 
     def encode(self) -> bytes:
-        """Serialize this marker, the progress record of ``kvorum mirror``, as JSON. The mirror
-        stores the result under a bookkeeping key in the cluster to which it copies keys.
-
-        The `revision` field is omitted, because the cluster assigns it when that key is written.
-        """
+        """Return the JSON of all fields except `revision`, which the cluster assigns."""
         return json.dumps(dict(zip(self._fields[:-1], self, strict=False))).encode()
 
     @classmethod
     def decode(cls, entry: Entry | None) -> "Marker":
-        """Parse and return the progress record that ``kvorum mirror`` stored as JSON in the
-        key-value pair `entry`.
-
-        Return an empty record if `entry` is None or its value is invalid.
-        """
+        """Parse `entry`. Return the default marker if it is None or invalid."""
+        if entry is None:
+            return cls()
         try:
-            marker = (
-                cls(**json.loads(entry.value or b""), revision=entry.revision) if entry else cls()
-            )
+            marker = cls(**json.loads(entry.value or b""), revision=entry.revision)
             marker = marker._replace(own_revisions=tuple(marker.own_revisions))
         except (TypeError, ValueError):
             return cls()
@@ -97,12 +68,7 @@ class Marker(NamedTuple):
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether `entry`, a change to a key, is exempt from the conflict check of ``kvorum
-        mirror``.
-
-        A conflict is a write to the destination cluster by another client. A change is exempt if
-        the mirror made it, or if its revision is at most `self.checked`.
-        """
+        """Return whether the change `entry` is known not to be a conflict."""
         return (
             entry.revision <= self.checked  # an earlier check for conflicts included this revision
             # In the other two cases, the mirror made the change itself.
@@ -111,13 +77,13 @@ class Marker(NamedTuple):
         )
 
     def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> "Marker":
-        """Return a copy of this record with updated progress of ``kvorum mirror``.
-
-        `checked` is the revision up to which the mirror has checked the destination cluster for
-        writes by other clients. `written` lists the revisions of the mirror's own new writes.
+        """Return a copy with a later `checked` revision, and the mirror's newly `written`
+        revisions.
         """
         checked = max(checked, self.checked)
-        own = sorted({one for one in (*self.own_revisions, *written) if one > checked})
+        own = sorted(
+            {revision for revision in (*self.own_revisions, *written) if revision > checked}
+        )
         # If the list is too long, its oldest revisions count as checked. An earlier write by
         # another client may then go undetected.
         while own and (own[0] == checked + 1 or len(own) > OWN_REVISIONS_MAX):
@@ -131,12 +97,7 @@ def digest(data: bytes) -> str:
 
 
 class Markers:
-    """Reads and writes the bookkeeping keys of ``kvorum mirror``, the command that copies keys from
-    a source cluster to a destination cluster.
-
-    The destination has one such key per partition. The key records which mirror process wrote to
-    that partition last.
-    """
+    """Reads and writes the markers of all the destination's partitions."""
 
     def __init__(self, destination: Store, scope: Scope, source_id: int) -> None:
         self._destination = destination
@@ -148,35 +109,26 @@ class Markers:
         self._current = dict.fromkeys(self._keys, self._own)
         self.is_claimed = False
         self.source_revision = 0
-        """The latest known revision of the cluster being copied, summed over its partitions.
-
-        ``kvorum mirror`` saves this number in the destination cluster. If the number is lower after
-        a restart, the source was probably emptied or restored from a backup.
-        """
+        """See `Marker.source_revision`. A lower one after a restart reveals a restored source."""
 
     async def read(self, partition: int, revision: int = 0) -> Marker:
-        """Return the progress marker that ``kvorum mirror`` stored in `partition` of the
-        destination cluster. Read the marker at `revision`, or at the latest revision if that is 0.
-        """
+        """Return the marker of `partition` at `revision` (0 = now)."""
         return Marker.decode(await self._destination.get(self._keys[partition], revision))
 
     async def check_destination(self, revisions: Revisions) -> None:
-        """Check that ``kvorum mirror`` can copy keys to the destination cluster without overwriting
-        another client's data. Raise Stop if it cannot.
+        """Raise Stop if the destination has another client's keys at `revisions`.
 
-        Also raise Stop if a second mirror process has replaced this one, or if the source cluster's
-        revision has decreased.
-
-        `revisions` maps each destination partition to the revision at which that partition is
-        checked.
+        Also raise Stop if another mirror has taken over, or if the source's revision has decreased.
         """
         markers = {}
         for partition, revision in revisions.items():
             marker = await self.read(partition, revision)
             if self.is_claimed and marker.process != self._own.process:
                 raise _taken_over()
-            # A marker with the same origin is from an earlier run, whose writes are allowed.
-            markers[partition] = marker = marker if marker.origin == self._own.origin else Marker()
+            # Only the writes of an earlier run, whose marker has the same origin, are allowed.
+            if marker.origin != self._own.origin:
+                marker = Marker()
+            markers[partition] = marker
             if marker.source_revision > self.source_revision:
                 raise Stop(
                     Exit.CONFLICT,
@@ -192,18 +144,15 @@ class Markers:
                 )
 
     async def claim(self, revisions: Revisions) -> None:
-        """Register this process as the only ``kvorum mirror`` that may write the selected key
-        prefix in the destination cluster. An earlier mirror process fails at its next write.
+        """Overwrite the markers, so that an earlier mirror process fails at its next write.
 
-        `revisions` maps each destination partition to a revision. After that revision, a write to a
-        mirrored key by any other client counts as a conflict.
+        Changes by other clients after `revisions` count as conflicts.
         """
-        # Overwrite each partition's marker key. A mirror writes only if that key still has the
-        # value that the same mirror stored.
         for partition, checked in revisions.items():
             self._current[partition] = self._own.advanced(checked)
             entry = self._written[partition] = self._next(partition)
-            previous = await self.read(partition, await self.put(partition, entry) - 1)
+            claimed_at = await self.put(partition, entry)
+            previous = await self.read(partition, claimed_at - 1)
             if previous.origin == self._own.origin and previous.revision > checked:
                 # The replaced mirror has continued to write since the check.
                 written = *previous.own_revisions, previous.revision
@@ -212,21 +161,12 @@ class Markers:
         self.is_claimed = True
 
     def record_checked(self, revisions: Revisions) -> None:
-        """Record that ``kvorum mirror`` need not check the destination cluster for conflicting
-        writes up to `revisions` (one revision per partition).
-
-        A conflicting write is a change to a copied key by a client other than the mirror.
-        """
+        """Record that there are no conflicts up to `revisions`."""
         for partition, revision in revisions.items():
             self._advance(partition, revision)
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether `entry`, a change to a key, is exempt from the conflict check of ``kvorum
-        mirror``.
-
-        A conflict is a write to the destination cluster by another client. A change is exempt if
-        the mirror made it, or if an earlier conflict check included its revision.
-        """
+        """Return whether the change `entry` is known not to be a conflict."""
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
     async def check_claim(self) -> None:
@@ -235,40 +175,30 @@ class Markers:
             raise _taken_over()
 
     async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
-        """Write the key-value pairs `entries` to `partition` of the destination cluster, in one
-        txn. Raise Stop if another ``kvorum mirror`` process has taken over the destination.
+        """Write `entries` and a new marker in one txn. Raise Stop if another mirror has taken over.
 
-        A value that is too large for a txn requires two calls. First call this method with the
-        value's key as `large_key`, and then write the value with `put`.
+        `large_key` announces the key that the caller writes next with `put`.
         """
-        # The txn also replaces the partition's marker key, and fails if that key was changed.
-        # The marker names `large_key`, so that the later put is not reported as a conflict.
         entry = self._next(partition, large_key)
         revision = await self._destination.write_if(self._written[partition], [*entries, entry])
         if not revision:
+            # A retry of an applied txn also fails the comparison, but finds the new marker.
             found = await self._destination.get(entry.key)
-            if found is None or found.value != entry.value:  # otherwise a retry failed the compare
+            if found is None or found.value != entry.value:
                 raise _taken_over()
             revision = found.revision
         self._written[partition] = entry
         self._advance(partition, written=[revision])
 
     async def put(self, partition: int, entry: Entry) -> int:
-        """Write the key-value pair `entry` to the mirror's destination cluster with a plain put
-        request. Return the revision of the write.
-        """
+        """Write `entry` with a plain put, and return the revision."""
         revision = await self._destination.put(entry)
         # Record the revision, or the mirror would report it as another client's write.
         self._advance(partition, written=[revision])
         return revision
 
     async def release(self) -> None:
-        """Delete the bookkeeping keys that this ``kvorum mirror`` process stored in the destination
-        cluster.
-
-        The next run then treats the copied keys as another client's data, and requires
-        ``--overwrite`` to replace them.
-        """
+        """Delete this process's markers, so that the next run requires ``--overwrite``."""
         for entry in self._written.values():
             found = await self._destination.get(entry.key)
             if found and Marker.decode(found).process == self._own.process:

@@ -15,17 +15,12 @@ SAMPLES_MAX = 100_000
 
 @dataclass(slots=True)
 class Progress:
-    """The state and counters that ``kvorum mirror`` prints while it copies keys between clusters.
-
-    With ``-o json``, the field names become the keys of the printed object.
-    """
+    """The state and counters of a mirror. The field names are the keys of the JSON output."""
 
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
     compared: int = 0
     total: int = 0
-    """The number of keys under the mirrored prefix in the source cluster, including any that
-    ``--exclude`` skips.
-    """
+    """The number of source keys with the prefix, including the excluded ones."""
     written: int = 0
     deleted: int = 0
     leases: int = 0
@@ -51,16 +46,13 @@ class Lag:
         self._pending: deque[tuple[float, Revisions]] = deque(maxlen=SAMPLES_MAX)
 
     def sample(self, now: float, revisions: Revisions) -> None:
-        """Record that the cluster being mirrored had reached `revisions` at the time `now`.
-        `measure` uses these records to compute the replication lag.
-        """
+        """Record that the source had reached `revisions` at the time `now`."""
         self._pending.append((now, revisions))
 
     def measure(self, now: float, position: Revisions) -> tuple[int, float]:
-        """Return how far the mirror is behind the source cluster, as `(revisions, seconds)`.
+        """Return how far `position` is behind the source, as `(revisions, seconds)`.
 
-        `position` maps each source partition to the last revision that was copied. The seconds
-        count from when `sample` first recorded a revision that has not been copied yet.
+        The seconds count from the first sample that has not been copied yet.
         """
         while self._pending and not _distance(position, self._pending[0][1]):
             self._pending.popleft()
@@ -74,12 +66,7 @@ def _distance(position: Revisions, target: Revisions) -> int:
 
 
 class Display:
-    """Prints the progress of ``kvorum mirror``.
-
-    With `as_json`, each update is one line of JSON. Otherwise, on a terminal, each update
-    overwrites the previous one. In a file or pipe, an update is printed only if it differs from the
-    previous one.
-    """
+    """Prints the progress as JSON lines, in place on a terminal, or else whenever it changes."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json

@@ -1,6 +1,4 @@
-"""Run ``kvorum mirror``: connect to a source and a destination cluster, then either copy the
-source's keys to the destination or compare the keys of the two clusters.
-"""
+"""Connect to both clusters, and then mirror or compare their keys."""
 
 import asyncio
 import importlib.util
@@ -58,10 +56,7 @@ def _store_of(side: Side, scope: Scope) -> Store:
 async def compare(
     source: Store, destination: Store, scope: Scope
 ) -> tuple[Counter[str], list[Pair]]:
-    """Compare snapshots of a mirror's source and destination clusters. Return the number of keys
-    for each kind of difference, such as "missing" or "extra". Also return a few differing keys as
-    examples.
-    """
+    """Compare snapshots. Return the number of keys per `Pair.difference`, and a few examples."""
     stores = source, destination
     scans = [scope.scan(store, await store.revisions(scope.prefix)) for store in stores]
     counts: Counter[str] = Counter()
@@ -74,10 +69,7 @@ async def compare(
 
 
 class Runner:
-    """Runs ``kvorum mirror``, which copies keys from one cluster to another.
-
-    It keeps copying changes until a signal stops it. With `once`, it stops after the initial copy.
-    """
+    """Runs attempts until a signal arrives, or with `once`, until the initial copy is complete."""
 
     def __init__(
         self, source: Store, destination: Store, scope: Scope, display: Display, *, once: bool
@@ -89,8 +81,10 @@ class Runner:
 
     async def run(self, *, overwrite: bool) -> None:
         """Run the mirror. Raise Stop if it fails or is interrupted."""
-        progress, display = self._mirror.progress, self._mirror.display
-        attempts, signals = asyncio.create_task(self._run_attempts(overwrite)), []
+        progress = self._mirror.progress
+        display = self._mirror.display
+        attempts = asyncio.create_task(self._run_attempts(overwrite))
+        signals = []
 
         def stop(number: int) -> None:
             signals.append(number)
@@ -120,7 +114,8 @@ class Runner:
             )
 
     async def _run_attempts(self, overwrite: bool) -> None:
-        mirror, reason = self._mirror, ""
+        mirror = self._mirror
+        reason = ""
         while True:
             try:
                 await self._attempt(overwrite and not mirror.markers.is_claimed)
@@ -148,7 +143,8 @@ class Runner:
                 raise _Finished
         except ExceptionGroup as group:
             # A permanent error takes precedence over a temporary one from another task.
-            error: Exception = group.split(Interrupted)[1] or group
+            _, permanent = group.split(Interrupted)
+            error: Exception = group if permanent is None else permanent
             while isinstance(error, ExceptionGroup):
                 error = error.exceptions[0]
             raise error from None

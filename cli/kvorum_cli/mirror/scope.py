@@ -23,11 +23,7 @@ class Scope:
         return key.startswith(self.prefix) and not key.startswith((MARKER_PREFIX, *self.excluded))
 
     async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the entries of the cluster `store` whose keys start with `self.prefix` and are not
-        excluded, in key order.
-
-        `revisions` maps each partition to the revision at which to read it.
-        """
+        """Yield the entries of `store` at `revisions` that are in this scope, in key order."""
         async with aclosing(store.scan(self.prefix, revisions)) as entries:
             async for entry in entries:
                 if entry.key in self:
@@ -35,18 +31,14 @@ class Scope:
 
 
 class Pair(NamedTuple):
-    """The state of one key in a mirror's source cluster and in its destination cluster. If a
-    cluster lacks the key, that cluster's entry has the value None.
-    """
+    """One key in both clusters. Where it is absent, the value is None."""
 
     source: Entry
     destination: Entry
 
     @property
     def difference(self) -> str:
-        """How the key in the destination cluster differs from the source: "missing", "extra",
-        "value", "lease", or "" if both are equal.
-        """
+        """How the destination differs: "missing", "extra", "value", "lease", or "" if it is equal."""
         source, destination = self
         if source.value != destination.value:
             if destination.value is None:
@@ -58,11 +50,10 @@ class Pair(NamedTuple):
 async def pairs(
     source: AsyncGenerator[Entry, None], destination: AsyncGenerator[Entry, None]
 ) -> AsyncIterator[Pair]:
-    """Merge the scans of a mirror's source and destination clusters, which must be in key order.
-    For each key in either scan, yield its state in both clusters.
-    """
+    """Merge two scans that are in key order, and yield a pair for each key in either."""
     async with aclosing(source), aclosing(destination):
-        left, right = await anext(source, None), await anext(destination, None)
+        left = await anext(source, None)
+        right = await anext(destination, None)
         while left or right:
             key = min(entry.key for entry in (left, right) if entry)
             absent = Entry(key, None)
@@ -85,7 +76,9 @@ def copied_lease(lease: int) -> int:
     >>> copied_lease(7), copied_lease(-7), copied_lease(-(2**63))
     (7, 9223372036854775801, 1)
     """
-    return lease if lease >= 0 else lease + 2**63 or 1
+    if lease >= 0:
+        return lease
+    return max(1, lease + 2**63)  # 0 would mean no lease
 
 
 def quoted(key: bytes) -> str:

@@ -28,11 +28,7 @@ BUFFER_BYTES_MAX = 16 << 20
 
 @dataclass(frozen=True, slots=True)
 class Mirror:
-    """The connections and state of one run of ``kvorum mirror``, which copies keys between
-    clusters.
-
-    If copying fails and is retried, all attempts share this object.
-    """
+    """The connections and the state that all attempts share."""
 
     source: Store
     destination: Store
@@ -54,51 +50,50 @@ class ForeignWrite(Stop):
 
 
 class Session:
-    """One attempt at mirroring: copies a snapshot of the source cluster to the destination, then
-    applies later changes. A failure of either cluster ends the attempt.
-
-    Background tasks run in the task group `tasks`.
-    """
+    """One attempt. Its background tasks run in `tasks`."""
 
     def __init__(self, mirror: Mirror, tasks: asyncio.TaskGroup) -> None:
-        self._source, self._destination = mirror.source, mirror.destination
-        self._scope, self._markers = mirror.scope, mirror.markers
-        self._progress, self._display = mirror.progress, mirror.display
+        self._source = mirror.source
+        self._destination = mirror.destination
+        self._scope = mirror.scope
+        self._markers = mirror.markers
+        self._progress = mirror.progress
+        self._display = mirror.display
         self._tasks = tasks
         self.leases = Leases(self._source, self._destination, self._scope, tasks)
         self._writer = Writer(self._destination, self._markers, self.leases, self._progress)
         self._writing = asyncio.Lock()
         self._position: Revisions = {}
-        """Maps each partition of the source cluster to the revision up to which its changes have
-        been copied to the destination cluster.
-        """
+        """The last copied revision of each source partition."""
         self._buffer: asyncio.Queue[Changes] = asyncio.Queue()
         self._buffered_bytes = 0
 
     async def copy(self, *, overwrite: bool) -> None:
-        """Make the mirrored keys in the destination cluster equal to a snapshot of the source.
+        """Make the destination equal to a snapshot of the source.
 
-        Raise Stop if the destination has one of these keys and ``kvorum mirror`` did not write it.
-        With `overwrite`, existing values are replaced or deleted without this check.
+        Unless `overwrite` is set, raise Stop if the destination has another client's keys.
         """
-        source, destination, prefix = self._source, self._destination, self._scope.prefix
+        source = self._source
+        destination = self._destination
+        prefix = self._scope.prefix
         before = await destination.revisions(prefix)
         self._markers.source_revision = sum((await source.revisions(prefix)).values())
         total = await source.count(prefix)
         if not overwrite:
             await self._markers.check_destination(before)
         await self._markers.claim(before)
-        claimed, self._position = (
-            await destination.revisions(prefix),
-            await source.revisions(prefix),
-        )
+        claimed = await destination.revisions(prefix)
+        self._position = await source.revisions(prefix)
         if overwrite:
             self._markers.record_checked(claimed)
-        self._progress.state, self._progress.compared, self._progress.total = "copying", 0, total
+        self._progress.state = "copying"
+        self._progress.compared = 0
+        self._progress.total = total
         self._tasks.create_task(self._watch_destination(claimed if overwrite else before))
         self._tasks.create_task(self._report())
         scans = self._scope.scan(source, self._position), self._scope.scan(destination, claimed)
-        page, size = [], 0
+        page = []
+        size = 0
         async for pair in pairs(*scans):
             if pair.destination.value is not None and not self._markers.covers(pair.destination):
                 # The key was written after the check, and the watch may report it too late.
@@ -107,7 +102,8 @@ class Session:
             size += pair.source.size + pair.destination.size
             if len(page) == COPY_KEYS_MAX or size > BUFFER_BYTES_MAX:
                 await self._copy_page(page)
-                page, size = [], 0
+                page = []
+                size = 0
         await self._copy_page(page)
 
     async def _copy_page(self, page: list[Pair]) -> None:
@@ -123,16 +119,16 @@ class Session:
         self._progress.leases = len(self.leases.held)
 
     async def follow(self) -> None:
-        """Continuously copy the source cluster's changes to the destination, starting after the
-        initial snapshot. Run until cancelled.
-        """
+        """Copy the source's changes after the snapshot, until cancelled."""
         self._progress.state = "following"
         self._tasks.create_task(self._watch_source())
         while True:
             received = [await self._buffer.get()]
             received += [self._buffer.get_nowait() for _ in range(self._buffer.qsize())]
             self._buffered_bytes = 0
-            entries = [one for part in received for one in part.entries if one.key in self._scope]
+            entries = [
+                entry for part in received for entry in part.entries if entry.key in self._scope
+            ]
             async with self._writing:
                 self._markers.source_revision = sum(received[-1].position.values())
                 await self._writer.write(await self.leases.prepare(entries))
@@ -149,15 +145,14 @@ class Session:
                     await self._buffer.join()
 
     async def _watch_destination(self, after: Revisions) -> None:
-        """Watch the destination cluster, and raise Stop if a client other than ``kvorum mirror``
-        changes one of the keys being copied.
-
-        `after` maps each partition to the revision after which the watch starts.
-        """
+        """Raise Stop at the first conflict after the revisions `after`."""
+        # The marker of each partition at the revision of its last change, with that revision.
         markers: dict[int, tuple[int, Marker]] = {}
         async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:
             async for changes in watch:
-                for entry in (one for one in changes.entries if one.key in self._scope):
+                for entry in changes.entries:
+                    if entry.key not in self._scope:
+                        continue
                     partition = partition_in(self._destination, entry.key)
                     if partition not in markers or markers[partition][0] != entry.revision:
                         marker = await self._markers.read(partition, entry.revision)
@@ -169,9 +164,7 @@ class Session:
                     self._markers.record_checked(changes.position)
 
     async def _handle_foreign_change(self, entry: Entry) -> None:
-        """Handle `entry`, a change in the destination that the mirror did not make. If a lease
-        expiry deleted the key, copy the key from the source again. Otherwise raise Stop.
-        """
+        """Copy the key again if the expiry of its lease deleted it. Otherwise raise Stop."""
         previous = await self._destination.get(entry.key, entry.revision - 1)
         async with self._writing:
             if entry.value is not None or previous is None or not previous.lease:
@@ -184,10 +177,9 @@ class Session:
                 await self._writer.write(await self.leases.prepare([current]))
 
     async def _report(self) -> None:
-        """Print the mirror's progress periodically. Also check that the source cluster's revision
-        has not decreased, and that no other mirror has taken over the destination.
-        """
-        progress, lag = self._progress, Lag()
+        """Show the progress periodically, and check for a restored source or a takeover."""
+        progress = self._progress
+        lag = Lag()
         while True:
             progress.leases = len(self.leases.held)
             self._display.show(progress)

@@ -26,12 +26,12 @@ class Side:
 
     @property
     def login_options(self) -> str:
-        """The names of the command-line options that set the user and password for this cluster."""
+        """This side's login options, for messages."""
         return f"--{self.name}-user and --{self.name}-password-file"
 
     @property
     def tls_options(self) -> str:
-        """The names of the command-line options that configure TLS for this cluster."""
+        """This side's TLS options, for messages."""
         return f"--{self.name}-tls-ca, --{self.name}-tls-certificate and --{self.name}-tls-key"
 
 
@@ -45,7 +45,7 @@ def parse_endpoints(text: str) -> tuple[str, tuple[str, ...]]:
     """
     if "@" in text:  # the message must not repeat a password
         raise ValueError("an endpoint contains '@'; pass the user and the password as options")
-    schemes, endpoints = zip(*(_parse_one(one.strip()) for one in text.split(",")), strict=True)
+    schemes, endpoints = zip(*(_parse_one(word.strip()) for word in text.split(",")), strict=True)
     if len(set(schemes)) > 1:
         raise ValueError(f"{text!r} mixes different kinds of endpoints; use one of {FORMS}")
     return schemes[0], endpoints

@@ -8,10 +8,7 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_proto.wire.tokens import partition_of
 
 Revisions: TypeAlias = dict[int, int]
-"""Maps a partition number, starting from 1, to a revision of that partition.
-
-The mirror also supports etcd clusters, and treats them as having a single partition.
-"""
+"""A revision for each partition. Partitions start at 1, and an etcd cluster has only that one."""
 
 PROGRESS_SECONDS = 0.5
 """How often a watch asks the server up to which revision it has sent all events."""
@@ -32,9 +29,7 @@ class Entry(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """A batch of consecutive watch events. ``position`` maps each partition to the revision that
-    the watch has reached after this batch.
-    """
+    """Consecutive watch events, and the revisions that the watch has reached after them."""
 
     entries: list[Entry]
     position: Revisions
@@ -48,10 +43,7 @@ class LeaseState(NamedTuple):
 
 
 class Interrupted(Stop):
-    """A temporary failure of ``kvorum mirror``, after which copying can be restarted.
-
-    Either a cluster is unavailable, or it has compacted a revision that the mirror was reading.
-    """
+    """A temporary failure: a cluster is unavailable, or has compacted a revision being read."""
 
     def __init__(self, line: str) -> None:
         super().__init__(Exit.UNAVAILABLE, line)
@@ -99,16 +91,11 @@ class Store(Protocol):
         ...
 
     def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the key-value pairs whose key starts with `prefix`, in key order.
-
-        `revisions` maps each partition to the revision at which that partition is read.
-        """
+        """Yield the keys with `prefix` as of `revisions`, in key order."""
         ...
 
     def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
-        """Watch the keys with `prefix`, and yield their changes in batches. `after` maps each
-        partition to a revision; only newer changes are yielded.
-        """
+        """Yield the changes of the keys with `prefix` that are newer than `after`."""
         ...
 
     async def put(self, entry: Entry) -> int:
@@ -143,11 +130,7 @@ def partition_in(store: Store, key: bytes) -> int:
 
 
 def key_in_each_partition(store: Store, start: bytes = b"", end: bytes = b"") -> dict[int, bytes]:
-    """Return a map from each partition number of a cluster to a key that hashes to that partition.
-
-    Each key has the prefix `start` and the suffix `end`. Between them is a hash tag that selects
-    the partition, as in ``start{7}end``.
-    """
+    """Return a key of the form ``start{TAG}end`` for each partition of `store`."""
     keys: dict[int, bytes] = {}
     tags = itertools.count()
     while len(keys) < store.partitions:

@@ -1,8 +1,4 @@
-"""Write the changes that ``kvorum mirror`` copies to its destination cluster.
-
-The changes are grouped into txns that stay within that cluster's limits on request size and number
-of operations.
-"""
+"""Write changes to the destination, in txns that stay within its limits."""
 
 import asyncio
 from collections import defaultdict
@@ -17,31 +13,27 @@ from kvorum_cli.mirror.scope import quoted
 from kvorum_cli.mirror.store import Entry, Invalid, LeaseMissing, Rejected, Store, partition_in
 
 TXN_KEYS_MAX = 126
-"""The maximum number of keys that ``kvorum mirror`` copies in one txn.
-
-By default, a txn may have 128 compares and operations. The mirror needs two of them to check and
-update its own bookkeeping key.
-"""
+"""By default a txn may have 128 compares and operations, and the marker needs two."""
 TXN_BYTES_MAX = 1 << 20
 
 
 def batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Split the key changes in `entries` into batches that each fit into one txn. Changes with the
-    same revision stay in one batch, unless they exceed a txn's limits.
+    """Split `entries` into txns. The changes of one revision stay together if they fit.
 
-    If a key changes several times within a batch, only the last change is kept, because a txn
-    cannot write a key twice.
+    A batch keeps only the last change of each key, because a txn cannot write a key twice.
     """
     batch: dict[bytes, Entry] = {}
     size = 0
     for _, grouped in groupby(entries, attrgetter("revision")):
         revision = list(grouped)
         is_whole = _fits(len(revision), sum(entry.size for entry in revision))
-        for part in [revision] if is_whole else ([entry] for entry in revision):
+        parts = [revision] if is_whole else [[entry] for entry in revision]
+        for part in parts:
             part_size = sum(entry.size for entry in part)
             if batch and not _fits(len(batch) + len(part), size + part_size):
                 yield list(batch.values())
-                batch, size = {}, 0
+                batch = {}
+                size = 0
             batch.update((entry.key, entry) for entry in part)
             size += part_size
     if batch:
@@ -53,9 +45,7 @@ def _fits(keys: int, size: int) -> bool:
 
 
 class Writer:
-    """Writes mirrored changes to the destination cluster. Changes within a partition are written in
-    order; different partitions are written concurrently.
-    """
+    """Writes each partition in order, and different partitions concurrently."""
 
     def __init__(
         self, destination: Store, markers: Markers, leases: Leases, progress: Progress
@@ -66,11 +56,7 @@ class Writer:
         self._progress = progress
 
     async def write(self, entries: Iterable[Entry]) -> None:
-        """Put or delete `entries` in the destination cluster. Their leases must already exist
-        there. Do not call this method concurrently.
-
-        `Leases.prepare` copies the leases.
-        """
+        """Put or delete `entries`, which come from `Leases.prepare`. Calls must not overlap."""
         by_partition = defaultdict(list)
         for entry in entries:
             by_partition[partition_in(self._destination, entry.key)].append(entry)
@@ -114,11 +100,7 @@ class Writer:
                 await self._write_alone(partition, batch[0])
 
     async def _write_alone(self, partition: int, entry: Entry) -> None:
-        """Copy one key-value pair, `entry`, to the destination cluster with a plain put request.
-
-        This is the fallback for a value that is too large for the txns in which keys are normally
-        copied.
-        """
+        """Write a value that is too large for a txn with a plain put."""
         await self._markers.write(partition, [], large_key=entry.key)
         try:
             await self._markers.put(partition, entry)
