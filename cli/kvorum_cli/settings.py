@@ -130,7 +130,7 @@ class Settings:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment variables that make a child process use the same cluster and namespace."""
+        """The variables that make a child process use the same cluster and namespace."""
         paths = {name: getattr(self, field) for field, name in TLS_VARIABLES.items()}
         paths[PASSWORD_FILE_VARIABLE] = self.password_file
         given = {

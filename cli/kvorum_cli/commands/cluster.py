@@ -354,7 +354,7 @@ def level_hint(membership: Membership) -> str:
     if membership.supported_level > membership.level:
         level = membership.supported_level
         return f"; every member supports {level}: 'kvorum cluster level {level}' raises it"
-    old = [one.name for one in membership.members if one.supported_level < newest]
+    old = [member.name for member in membership.members if member.supported_level < newest]
     return f"; {newest} is possible when these are upgraded: {', '.join(sorted(old))}"
 
 

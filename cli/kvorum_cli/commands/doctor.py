@@ -137,11 +137,11 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
     return status, [
         Problem(
             "warning",
-            f"transaction {transaction.id} has kept {transaction.locks} locks for {transaction.age:.0f} s",
+            f"transaction {info.id} has kept {info.locks} locks for {info.age:.0f} s",
             "'kvorum transactions list' shows what it waits for",
         )
-        for transaction in transactions
-        if transaction.age > LOCKS_SECONDS_MAX
+        for info in transactions
+        if info.age > LOCKS_SECONDS_MAX
     ]
 
 

@@ -68,7 +68,7 @@ class UndoHint:
             words.append("--with-ttl")
         words += ["--to", target]
         chosen = settings()
-        # Name a namespace from the environment too, because the command may run in another shell.
+        # Unlike the other settings, a namespace is printed even if it comes from the environment.
         chosen = replace(chosen, namespace=chosen.namespace_or_default or chosen.namespace)
         for field in CONNECTION:
             if (value := getattr(chosen, field)) is not None:

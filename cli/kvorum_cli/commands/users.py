@@ -312,24 +312,24 @@ def list_roles() -> None:
                 "enabled": found.enabled,
                 "roles": [
                     {
-                        "name": one.name,
-                        "capabilities": list(one.capabilities),
-                        "grants": [_json_grant(permission) for permission in one.grants],
+                        "name": listed.name,
+                        "capabilities": list(listed.capabilities),
+                        "grants": [_json_grant(permission) for permission in listed.grants],
                     }
-                    for one in found.roles
+                    for listed in found.roles
                 ],
             }
         )
         return
     table = table_of("ROLE", "MAY", "KEYS", "USERS")
-    for one in found.roles:
+    for listed in found.roles:
         users = (
-            " ".join(account.name for account in found.users if one.name in account.roles) or "-"
+            " ".join(account.name for account in found.users if listed.name in account.roles) or "-"
         )
-        rows = [(_access_of(permission), keys_of(permission)) for permission in one.grants]
-        rows += [(capability, "-") for capability in one.capabilities]
+        rows = [(_access_of(permission), keys_of(permission)) for permission in listed.grants]
+        rows += [(capability, "-") for capability in listed.capabilities]
         first, *others = rows or [("nothing", "-")]
-        table.add_row(one.name, *first, users)
+        table.add_row(listed.name, *first, users)
         for row in others:
             table.add_row("", *row, "")
     print_renderables(console(settings().color), table)

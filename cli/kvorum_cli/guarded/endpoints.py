@@ -59,7 +59,7 @@ class ClusterEndpoints:
         ]
 
     async def refresh(self, client: AsyncClient) -> None:
-        """Learn the members that `client` knows. This waits until the client has first connected."""
+        """Learn the members that `client` knows, after waiting for its first connection."""
         self.learn(address for part in await client.partitions() for address in part.replicas)
 
     @asynccontextmanager

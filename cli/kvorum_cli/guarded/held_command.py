@@ -301,7 +301,7 @@ class HeldCommand:
         return killed and self._watchdog.returncode == watchdog.OVERDUE
 
     def _check_child(self) -> None:
-        """Handle SIGCHLD: record the command's exit code, or apply job control if it was suspended."""
+        """Handle SIGCHLD: record the exit code, or apply job control after a suspension."""
         while not self._ended.done():
             group, status = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)
             if not group:

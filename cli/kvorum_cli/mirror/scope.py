@@ -38,7 +38,7 @@ class Pair(NamedTuple):
 
     @property
     def difference(self) -> str:
-        """How the destination differs: "missing", "extra", "value", "lease", or "" if it is equal."""
+        """How the destination differs: "missing", "extra", "value", "lease" or ""."""
         source, destination = self
         if source.value != destination.value:
             if destination.value is None:

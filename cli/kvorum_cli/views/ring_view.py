@@ -79,7 +79,7 @@ class RingView:
 
     @property
     def summary(self) -> str:
-        """One line with the number of partitions, and the range of replicas and leaders per node."""
+        """The number of partitions, and the range of replicas and leaders per node."""
         count = len(self.partitions)
         copies = max((len(part.replicas) for part in self.partitions), default=0)
         held = _spread([node.replicas for node in self.nodes])
@@ -102,5 +102,6 @@ def _spread(counts: Sequence[int]) -> str:
     >>> _spread([3, 4, 3]), _spread([2, 2])
     ('3 to 4', '2')
     """
-    minimum, maximum = min(counts, default=0), max(counts, default=0)
+    minimum = min(counts, default=0)
+    maximum = max(counts, default=0)
     return str(minimum) if minimum == maximum else f"{minimum} to {maximum}"

@@ -194,13 +194,13 @@ def member_views(membership: Membership, status: ClusterStatus) -> list[MemberVi
         )
     expected = [
         MemberView(
-            one.name,
-            one.address,
-            "learner" if one.learner else "voter",
-            f"expected, replaces {one.replaces}" if one.replaces else "expected",
-            replaces=one.replaces,
+            newcomer.name,
+            newcomer.address,
+            "learner" if newcomer.learner else "voter",
+            f"expected, replaces {newcomer.replaces}" if newcomer.replaces else "expected",
+            replaces=newcomer.replaces,
         )
-        for one in membership.expected
+        for newcomer in membership.expected
     ]
     return sorted(views, key=lambda view: view.name) + expected
 
