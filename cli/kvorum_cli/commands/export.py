@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 
 from kvorum import AsyncClient, Compacted, Item, LeaseInfo
-from kvorum_cli.commands.key_files import Entry, ExportWriter
+from kvorum_cli.commands.key_files import ExportWriter, FileEntry
 from kvorum_cli.commands.kv import at_option, match_option, optional_bytes, stale_option
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.input_files import standard_output
@@ -130,13 +130,13 @@ class Expiries:
         self._shared: dict[int, int] = {}
         """The remaining seconds of each shared lease, so that all its keys get the same TTL."""
 
-    async def entries(self, items: list[Item]) -> list[Entry]:
+    async def entries(self, items: list[Item]) -> list[FileEntry]:
         """Return `items` with their TTLs, without the keys that have expired since the scan."""
         leased = [item for item in items if item.lease]
         found = await asyncio.gather(*map(self._leased_entry, leased))
         by_key = {entry.key: entry for entry in found if entry is not None}
         return [
-            by_key[item.key] if item.lease else Entry(item.key, item.value)
+            by_key[item.key] if item.lease else FileEntry(item.key, item.value)
             for item in items
             if not item.lease or item.key in by_key
         ]
@@ -153,20 +153,20 @@ class Expiries:
             await client.get(item.key, revision=item.mod_revision, max_staleness=stale)
         return await client.lease_info(lease, of_key=item.key, max_staleness=stale)
 
-    async def _leased_entry(self, item: Item) -> Entry | None:
+    async def _leased_entry(self, item: Item) -> FileEntry | None:
         """Return `item` with its TTL, or None if it has expired."""
         lease = item.lease
         for _ in range(LOOKUP_ATTEMPTS):
             if lease in self._shared:
                 # The id is a string, because jq and JavaScript round large integers.
-                return Entry(item.key, item.value, self._shared[lease], str(lease))
+                return FileEntry(item.key, item.value, self._shared[lease], str(lease))
             info = await self._lease_info(lease, item)
             if info is not None and not info.ending:
                 ttl = max(1, math.ceil(info.remaining))
                 if info.private:
-                    return Entry(item.key, item.value, ttl)
+                    return FileEntry(item.key, item.value, ttl)
                 ttl = self._shared.setdefault(lease, ttl)
-                return Entry(item.key, item.value, ttl, str(lease))
+                return FileEntry(item.key, item.value, ttl, str(lease))
             if self._is_past:
                 self.ended += 1
                 return None
@@ -176,6 +176,6 @@ class Expiries:
                 return None
             lease = current.lease
             if not lease:
-                return Entry(item.key, item.value)
+                return FileEntry(item.key, item.value)
         # The key is rewritten faster than its lease can be read, so it needs only a short TTL.
-        return Entry(item.key, item.value, 1)
+        return FileEntry(item.key, item.value, 1)

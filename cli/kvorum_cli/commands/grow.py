@@ -23,7 +23,7 @@ from kvorum_cli.commands.member import await_change, remaining_to_converge
 from kvorum_cli.commands.up import NODES_MAX
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals import CATALOG_GROUP
-from kvorum_cli.local.cluster import LocalCluster, LocalNode
+from kvorum_cli.local.cluster import LocalCluster, ManifestNode
 from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, call, settings, tls_paths
 from kvorum_cli.views.output import write_json, write_note
 
@@ -131,7 +131,7 @@ def _stopped(cluster: LocalCluster) -> list[str]:
     return [node.name for node in cluster.manifest.nodes if node.name not in running]
 
 
-def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
+def _check_alive(cluster: LocalCluster, newcomers: Sequence[ManifestNode]) -> None:
     """Raise Stop if a new node has exited, because it would never join."""
     stopped = _stopped(cluster)
     for node in newcomers:

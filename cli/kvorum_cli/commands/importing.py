@@ -24,7 +24,7 @@ import click
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, LeaseNotFound, PermissionDenied, Put
 from kvorum_cli.commands.json_stream import InputError
-from kvorum_cli.commands.key_files import FORMATS, Entry, EntryReader
+from kvorum_cli.commands.key_files import FORMATS, EntryReader, FileEntry
 from kvorum_cli.commands.kv import quoted_key
 from kvorum_cli.commands.progress import Show, progress_bar
 from kvorum_cli.commands.undo_hint import UndoHint, common_prefix
@@ -111,12 +111,12 @@ class Spool:
         self.prefix = b""
         """The common prefix of the keys."""
         self.size_bytes = 0
-        self.extremes: dict[str, tuple[float, int, Entry]] = {}
+        self.extremes: dict[str, tuple[float, int, FileEntry]] = {}
         """The (size or TTL, line number, entry) of the longest key, the largest value, and the
         longest and shortest TTL. The shortest TTL is negated.
         """
 
-    def add(self, line: int, entry: Entry) -> None:
+    def add(self, line: int, entry: FileEntry) -> None:
         """Append `entry`, which comes from the input line `line`."""
         data = marshal.dumps(tuple(entry))
         self._file.write(len(data).to_bytes(4) + data)
@@ -133,13 +133,13 @@ class Spool:
             if name not in self.extremes or measure > self.extremes[name][0]:
                 self.extremes[name] = measure, line, entry
 
-    def batches(self) -> Iterator[list[Entry]]:
+    def batches(self) -> Iterator[list[FileEntry]]:
         """Yield the entries in their original order, in batches in which no key occurs twice."""
         self._file.seek(0)
-        batch: dict[bytes, Entry] = {}
+        batch: dict[bytes, FileEntry] = {}
         size_bytes = 0
         while length := int.from_bytes(self._file.read(4)):
-            entry = Entry(*marshal.loads(self._file.read(length)))
+            entry = FileEntry(*marshal.loads(self._file.read(length)))
             is_full = len(batch) == BATCH_ENTRIES_MAX or size_bytes >= BATCH_BYTES_MAX
             if is_full or entry.key in batch:
                 yield list(batch.values())
@@ -150,7 +150,7 @@ class Spool:
         yield list(batch.values())
 
 
-def _size(entry: Entry) -> int:
+def _size(entry: FileEntry) -> int:
     return len(entry.key) + len(entry.value)
 
 
@@ -246,7 +246,7 @@ class Writer:
                 done_bytes += sum(map(_size, batch))
                 show(key_count(self.written), done_bytes, self._spool.size_bytes)
 
-    async def _write(self, client: AsyncClient, batch: list[Entry]) -> None:
+    async def _write(self, client: AsyncClient, batch: list[FileEntry]) -> None:
         # The first entry with a label determines the TTL of its lease.
         ttls = {entry.lease: entry.ttl for entry in reversed(batch) if entry.ttl and entry.lease}
         await _finish_all(
@@ -259,7 +259,7 @@ class Writer:
     async def _grant(self, client: AsyncClient, label: str, ttl: float) -> None:
         self._leases[label] = await client.grant_lease(ttl)
 
-    async def _put(self, client: AsyncClient, entry: Entry) -> None:
+    async def _put(self, client: AsyncClient, entry: FileEntry) -> None:
         lease = self._leases.get(entry.lease)
         try:
             await client.put(entry.key, entry.value, lease=lease, ttl=None if lease else entry.ttl)

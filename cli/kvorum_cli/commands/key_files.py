@@ -46,7 +46,7 @@ _SOURCES = (
 Fields = dict[str, Any]
 
 
-class Entry(NamedTuple):
+class FileEntry(NamedTuple):
     """One key of an exported or imported file."""
 
     key: bytes
@@ -60,12 +60,12 @@ class Entry(NamedTuple):
     """
 
 
-def export_line(entry: Entry) -> str:
+def export_line(entry: FileEntry) -> str:
     r"""Format `entry` as one line of JSON.
 
     The line is ASCII, so it is safe on a terminal and survives a change of code page.
 
-    >>> export_line(Entry(b"a", b"1", ttl=60))
+    >>> export_line(FileEntry(b"a", b"1", ttl=60))
     '{"key": "a", "value": "1", "ttl": 60}\n'
     """
     fields: dict[str, object] = {**json_field("key", entry.key), **json_field("value", entry.value)}
@@ -91,7 +91,7 @@ class ExportWriter:
         self.count = 0
         self.size_bytes = 0
 
-    def add(self, entries: list[Entry]) -> None:
+    def add(self, entries: list[FileEntry]) -> None:
         """Append `entries`."""
         lines = []
         for entry in entries:
@@ -136,7 +136,7 @@ class EntryReader:
         self.warnings: dict[str, int] = {}
         """Each kind of information that an import would lose, and the first line that has it."""
 
-    def __iter__(self) -> Iterator[tuple[int, Entry]]:
+    def __iter__(self) -> Iterator[tuple[int, FileEntry]]:
         stream = self._stream
         unfinished = 0  # the exports whose first line was seen, but not their last
         line = 0
@@ -174,12 +174,12 @@ class EntryReader:
             line = self._stream.line
             yield line, _as_fields(line, self._stream.value())
 
-    def _top_level_entry(self, line: int, value: object) -> tuple[int, Entry]:
+    def _top_level_entry(self, line: int, value: object) -> tuple[int, FileEntry]:
         fields = _as_fields(line, value)
         self._detect(line, fields, default="kvorum")
         return self._entry(line, fields, self._format)
 
-    def _top_level_array(self) -> Iterator[tuple[int, Entry]]:
+    def _top_level_array(self) -> Iterator[tuple[int, FileEntry]]:
         elements = self._elements()
         if self._format is None:
             yield from self._until_detected(elements)
@@ -189,7 +189,7 @@ class EntryReader:
 
     def _until_detected(
         self, elements: Iterator[tuple[int, Fields]]
-    ) -> Iterator[tuple[int, Entry]]:
+    ) -> Iterator[tuple[int, FileEntry]]:
         """Buffer `elements` until one of them determines the format, and then yield them."""
         start = self._stream.line
         encoded = plain = 0
@@ -240,7 +240,7 @@ class EntryReader:
             )
         self._format = self._format or found
 
-    def _object(self) -> Iterator[tuple[int, Entry]]:
+    def _object(self) -> Iterator[tuple[int, FileEntry]]:
         """Yield the entries of a top-level object, which is one key or has an array of keys."""
         stream = self._stream
         line = stream.line
@@ -262,7 +262,7 @@ class EntryReader:
         if not has_array and set(fields) != {"header"}:
             yield self._top_level_entry(line, fields)
 
-    def _listed(self, file_format: str) -> Iterator[tuple[int, Entry]]:
+    def _listed(self, file_format: str) -> Iterator[tuple[int, FileEntry]]:
         """Yield the entries of an array whose format is known from its name."""
         line = self._stream.line
         if self._given_format not in (None, file_format):
@@ -283,7 +283,7 @@ class EntryReader:
                 "all values really are empty",
             )
 
-    def _entry(self, line: int, fields: Fields, file_format: str | None) -> tuple[int, Entry]:
+    def _entry(self, line: int, fields: Fields, file_format: str | None) -> tuple[int, FileEntry]:
         if INCOMPLETE_FIELD in fields:
             raise InputError(
                 line,
@@ -318,14 +318,14 @@ class EntryReader:
                 self.warnings.setdefault(
                     "keys with a lease but no ttl are imported without expiry", line
                 )
-            return line, Entry(key, value)
+            return line, FileEntry(key, value)
         if type(ttl) not in (int, float) or not 0 < ttl <= TTL_SECONDS_MAX:
             raise InputError(
                 line,
                 f'"ttl" is {_shown(ttl)}; give a positive number of seconds without quotes, or '
                 "omit the field",
             )
-        return line, Entry(key, value, ttl, str(lease or ""))
+        return line, FileEntry(key, value, ttl, str(lease or ""))
 
 
 def _as_fields(line: int, value: object) -> Fields:

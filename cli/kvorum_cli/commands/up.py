@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, LocalNode, lock_directory
+from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, ManifestNode, lock_directory
 from kvorum_cli.local.supervisor import run_detached, run_in_foreground
 from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, settings
 from kvorum_cli.views.output import write_json, write_line, write_note
@@ -113,7 +113,7 @@ def up(
             asyncio.run(run_in_foreground(cluster, settings(), directory_lock))
 
 
-def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
+def _missing(cluster: LocalCluster, *, detach: bool) -> list[ManifestNode]:
     """Return the nodes that are not running. Raise Stop if all are running, or if some are and
     `detach` is false.
     """

@@ -55,7 +55,7 @@ _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
 
 @dataclass(frozen=True, slots=True)
-class LocalNode:
+class ManifestNode:
     """A local node. `joined` is true if it was added after bootstrap."""
 
     name: str
@@ -73,7 +73,7 @@ class LocalNode:
 class Manifest:
     """The nodes and options of a local cluster, as stored in its ``cluster.json`` file."""
 
-    nodes: tuple[LocalNode, ...]
+    nodes: tuple[ManifestNode, ...]
     partitions: int = 1
     replicas: int = NODES_DEFAULT
     consensus: str = PROTOCOL_DEFAULT
@@ -82,7 +82,7 @@ class Manifest:
     """Whether the nodes serve DNS. ``kvorum up --dns`` enables this for all later runs too."""
     tls: bool = False
     """Whether the nodes use TLS. A later ``up`` can change it."""
-    lost: tuple[LocalNode, ...] = ()
+    lost: tuple[ManifestNode, ...] = ()
     """Former members of the cluster, which must never be restarted.
 
     These are the nodes that were dropped in a recovery from quorum loss, and the initial members
@@ -125,7 +125,7 @@ class Manifest:
                 f"{missing} more nodes would need ports above {PORT_MAX}; add fewer nodes",
             )
         new = (
-            LocalNode(f"n{last + number}", f"{HOST}:{last_port + number}", joined=True)
+            ManifestNode(f"n{last + number}", f"{HOST}:{last_port + number}", joined=True)
             for number in range(1, missing + 1)
         )
         return dataclasses.replace(self, nodes=(*self.nodes, *new))
@@ -169,7 +169,7 @@ class ClusterOptions:
             raise Stop(Exit.USAGE, problem)
         return Manifest(
             tuple(
-                LocalNode(f"n{number + 1}", f"{HOST}:{base_port + number}")
+                ManifestNode(f"n{number + 1}", f"{HOST}:{base_port + number}")
                 for number in range(nodes)
             ),
             self.partitions or 1,
@@ -280,7 +280,7 @@ class LocalCluster:
         """Write ``cluster.json`` for a new cluster. Raise OSError on failure."""
         self._save()
 
-    def running(self) -> list[LocalNode]:
+    def running(self) -> list[ManifestNode]:
         """Return the running nodes, including those started by other processes."""
         processes = self.processes()
         return [node for node in self.manifest.nodes if node.name in processes]
@@ -302,7 +302,7 @@ class LocalCluster:
                 processes[node.name] = pids
         return processes
 
-    def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
+    def grow(self, nodes: int, newcomers: Iterable[ManifestNode]) -> None:
         """Extend the cluster to `nodes` nodes, and start those `newcomers` (from `Manifest.grown`)
         that are not running. Raise Stop on failure.
         """
@@ -310,7 +310,7 @@ class LocalCluster:
         running = {node.name for node in self.running()}
         self.start(node for node in newcomers if node.name not in running)
 
-    def forget(self, node: LocalNode) -> None:
+    def forget(self, node: ManifestNode) -> None:
         """Remove a former member from ``cluster.json``, and rename its data directory. Its name can
         then be reused, unless it was an initial node.
         """
@@ -346,7 +346,7 @@ class LocalCluster:
                 forget_lost_nodes(self.directory / survivor.name)
         return left_out
 
-    def _move_aside(self, node: LocalNode, reason: str) -> None:
+    def _move_aside(self, node: ManifestNode, reason: str) -> None:
         """Drop `node` from the manifest, and rename its directory to ``NODE.REASON-NUMBER``."""
         data = self.directory / node.name
         number = 1
@@ -375,7 +375,7 @@ class LocalCluster:
         """Reload ``cluster.json``, because ``kvorum grow`` may have added nodes."""
         self.manifest = load_manifest(self.directory) or self.manifest
 
-    def start(self, nodes: Iterable[LocalNode]) -> None:
+    def start(self, nodes: Iterable[ManifestNode]) -> None:
         """Start `nodes` and write their PID files. Raise Stop on failure."""
         chosen = list(nodes)
         require_server()
@@ -410,7 +410,7 @@ class LocalCluster:
         lines = [f"export {name}={as_typed(value)}" for name, value in variables.items()]
         _replace(self.client_file, "\n".join(lines))
 
-    async def stop(self, nodes: Sequence[LocalNode] | None = None) -> list[str]:
+    async def stop(self, nodes: Sequence[ManifestNode] | None = None) -> list[str]:
         """Stop `nodes` (default: all) with SIGTERM. Return the names of any that needed SIGKILL."""
         self.refresh()
         names = {node.name for node in (self.manifest.nodes if nodes is None else nodes)}
@@ -456,7 +456,7 @@ class LocalCluster:
     def _pid_file(self, name: str) -> Path:
         return self.directory / f"{name}.pid"
 
-    def _spawn(self, node: LocalNode) -> None:
+    def _spawn(self, node: ManifestNode) -> None:
         log = self.log_of(node.name)
         with suppress(FileNotFoundError):
             if log.stat().st_size > LOG_BYTES_MAX:
@@ -476,7 +476,7 @@ class LocalCluster:
         self._children.append(child)
         _replace(self._pid_file(node.name), str(child.pid))
 
-    def command_of(self, node: LocalNode) -> list[str]:
+    def command_of(self, node: ManifestNode) -> list[str]:
         """Return the command line that starts the server process of `node`.
 
         Python's ``-P`` option keeps the working directory off ``sys.path``.
@@ -503,12 +503,12 @@ class LocalCluster:
             *("--write-quorum", str(self.manifest.write_quorum)),
         ]
 
-    def _identifying_arguments(self, node: LocalNode) -> tuple[str, ...]:
+    def _identifying_arguments(self, node: ManifestNode) -> tuple[str, ...]:
         """Return the ``--data`` and ``--listen`` arguments that identify the process of `node`."""
         data = str((self.directory / node.name).absolute())
         return "--data", data, "--listen", node.address
 
-    def _is_process_of(self, node: LocalNode, pid: int, line: str) -> bool:
+    def _is_process_of(self, node: ManifestNode, pid: int, line: str) -> bool:
         """Return whether the process `pid`, with the command line `line`, runs `node`."""
         start = f"{re.escape(sys.executable)}|\\S+"
         found = re.match(
@@ -571,8 +571,10 @@ def load_manifest(directory: Path) -> Manifest | None:
         ) from None
 
 
-def _node_of(fields: dict[str, object]) -> LocalNode:
-    return LocalNode(str(fields["name"]), str(fields["address"]), bool(fields.get("joined", False)))
+def _node_of(fields: dict[str, object]) -> ManifestNode:
+    return ManifestNode(
+        str(fields["name"]), str(fields["address"]), bool(fields.get("joined", False))
+    )
 
 
 def _replace(path: Path, content: str) -> None:

@@ -33,7 +33,7 @@ from kvorum import (
     __version__,
 )
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop
-from kvorum_cli.local.cluster import LocalCluster, LocalNode
+from kvorum_cli.local.cluster import LocalCluster, ManifestNode
 from kvorum_cli.settings import Settings
 from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.groups import known_groups, write_quorum_line
@@ -85,7 +85,7 @@ class StatusPoller:
         self._seen |= {view.name for view in views if view.status is not None}
         return views
 
-    async def _poll_node(self, node: LocalNode, is_running: bool) -> NodeView:
+    async def _poll_node(self, node: ManifestNode, is_running: bool) -> NodeView:
         if not is_running:
             return NodeView(node.name, node.address, None, DOWN)
         try:
@@ -108,7 +108,7 @@ def serves(views: Sequence[NodeView]) -> bool:
 
 async def run_detached(
     cluster: LocalCluster,
-    missing: Sequence[LocalNode],
+    missing: Sequence[ManifestNode],
     settings: Settings,
     directory_lock: ExitStack,
 ) -> None:

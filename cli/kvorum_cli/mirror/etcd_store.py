@@ -9,13 +9,13 @@ from kvorum_cli.mirror.etcd_connection import RETRY_SECONDS, EtcdConnection
 from kvorum_cli.mirror.side import Side
 from kvorum_cli.mirror.store import (
     PROGRESS_SECONDS,
-    Changes,
-    Entry,
     Interrupted,
     Invalid,
+    KeyState,
     LeaseState,
     Rejected,
     Revisions,
+    WatchBatch,
 )
 from kvorum_proto import etcd_pb2 as etcd
 
@@ -53,11 +53,11 @@ class EtcdStore:
         key, end = range_of(prefix)
         return (await self._range(etcd.RangeRequest(key=key, range_end=end, count_only=True))).count
 
-    async def get(self, key: bytes, revision: int = 0) -> Entry | None:
+    async def get(self, key: bytes, revision: int = 0) -> KeyState | None:
         found = (await self._range(etcd.RangeRequest(key=key, revision=revision))).kvs
         return _entry_of(found[0]) if found else None
 
-    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
+    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
         key, end = range_of(prefix)
         request = etcd.RangeRequest(
             key=key, range_end=end, revision=revisions[1], limit=FIRST_PAGE_KEYS
@@ -78,7 +78,7 @@ class EtcdStore:
             request.limit = max(1, min(fitting, 4 * request.limit, PAGE_KEYS_MAX))
             request.key = page.kvs[-1].key + b"\x00"
 
-    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
+    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch, None]:
         key, end = range_of(prefix)
         last_event = after[1]
         while True:
@@ -94,17 +94,17 @@ class EtcdStore:
                         )
                     if response.events:
                         last_event = response.events[-1].kv.mod_revision
-                        yield Changes(list(map(_change_of, response.events)), {1: last_event})
+                        yield WatchBatch(list(map(_change_of, response.events)), {1: last_event})
                     elif not response.created:
-                        yield Changes([], {1: response.header.revision})
+                        yield WatchBatch([], {1: response.header.revision})
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def put(self, entry: Entry) -> int:
+    async def put(self, entry: KeyState) -> int:
         request = _operation_of(entry).request_put
         response = await self._connection.call("KV/Put", request, etcd.PutResponse)
         return int(response.header.revision)
 
-    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
+    async def write_if(self, expected: KeyState, entries: Sequence[KeyState]) -> int:
         compare = etcd.Compare(key=expected.key, target=etcd.Compare.VALUE, value=expected.value)
         request = etcd.TxnRequest(compare=[compare], success=map(_operation_of, entries))
         response = await self._connection.call("KV/Txn", request, etcd.TxnResponse)
@@ -161,17 +161,17 @@ async def _watch_requests(create: etcd.WatchCreateRequest) -> AsyncIterator[byte
         yield etcd.WatchRequest(progress_request=etcd.WatchProgressRequest()).SerializeToString()
 
 
-def _entry_of(item: etcd.KeyValue) -> Entry:
-    return Entry(item.key, item.value, item.lease, item.mod_revision)
+def _entry_of(item: etcd.KeyValue) -> KeyState:
+    return KeyState(item.key, item.value, item.lease, item.mod_revision)
 
 
-def _change_of(event: etcd.Event) -> Entry:
+def _change_of(event: etcd.Event) -> KeyState:
     if event.type == etcd.Event.DELETE:
-        return Entry(event.kv.key, None, 0, event.kv.mod_revision)
+        return KeyState(event.kv.key, None, 0, event.kv.mod_revision)
     return _entry_of(event.kv)
 
 
-def _operation_of(entry: Entry) -> etcd.RequestOp:
+def _operation_of(entry: KeyState) -> etcd.RequestOp:
     if entry.value is None:
         return etcd.RequestOp(request_delete_range=etcd.DeleteRangeRequest(key=entry.key))
     put = etcd.PutRequest(key=entry.key, value=entry.value, lease=entry.lease)

@@ -9,14 +9,14 @@ import kvorum
 from kvorum_cli.mirror.side import Side
 from kvorum_cli.mirror.store import (
     PROGRESS_SECONDS,
-    Changes,
-    Entry,
     Interrupted,
     Invalid,
+    KeyState,
     LeaseMissing,
     LeaseState,
     Rejected,
     Revisions,
+    WatchBatch,
     key_in_each_partition,
 )
 
@@ -65,18 +65,18 @@ class KvorumStore:
         with self._translating_errors():
             return await self._client.count(prefix=prefix)
 
-    async def get(self, key: bytes, revision: int = 0) -> Entry | None:
+    async def get(self, key: bytes, revision: int = 0) -> KeyState | None:
         with self._translating_errors():
             item = await self._client.get(key, revision=revision)
-        return Entry(item.key, item.value, item.lease, item.mod_revision) if item else None
+        return KeyState(item.key, item.value, item.lease, item.mod_revision) if item else None
 
-    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
+    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
         with self._translating_errors():
             async with self._watch(prefix, revisions) as watch:
                 async for event in watch.present():
                     yield _entry_of(event)
 
-    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
+    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch, None]:
         with self._translating_errors():
             async with self._watch(prefix, after) as watch:
                 progress_at = time.monotonic()
@@ -87,19 +87,19 @@ class KvorumStore:
                         entries.append(_entry_of(event))
                         is_full = len(entries) == BATCH_EVENTS_MAX
                         event = None if is_full else await watch.next(timeout=0)
-                    yield Changes(entries, _position_of(watch))
+                    yield WatchBatch(entries, _position_of(watch))
                     if time.monotonic() > progress_at:
                         progress_at = time.monotonic() + PROGRESS_SECONDS
                         with suppress(TimeoutError):
                             async with asyncio.timeout(PROGRESS_SECONDS):
                                 await watch.request_progress()
 
-    async def put(self, entry: Entry) -> int:
+    async def put(self, entry: KeyState) -> int:
         with self._translating_errors():
             put = await self._client.put(entry.key, entry.value or b"", lease=entry.lease or None)
         return put.revision
 
-    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
+    async def write_if(self, expected: KeyState, entries: Sequence[KeyState]) -> int:
         with self._translating_errors():
             condition = self._client.value(expected.key) == expected.value
             result = await self._client.txn(when=[condition], then=map(_operation_of, entries))
@@ -177,12 +177,12 @@ def _position_of(watch: kvorum.Watch) -> Revisions:
     return {group: revision - 1 for group, revision in watch.places.items()}
 
 
-def _entry_of(event: kvorum.Event) -> Entry:
+def _entry_of(event: kvorum.Event) -> KeyState:
     value = None if event.kind == "delete" else event.value
-    return Entry(event.key, value, event.lease, event.revision)
+    return KeyState(event.key, value, event.lease, event.revision)
 
 
-def _operation_of(entry: Entry) -> kvorum.Operation:
+def _operation_of(entry: KeyState) -> kvorum.Operation:
     if entry.value is None:
         return kvorum.Delete(entry.key)
     return kvorum.Put(entry.key, entry.value, lease=entry.lease or None)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.mirror.scope import Scope, copied_lease, quoted
-from kvorum_cli.mirror.store import Entry, Store
+from kvorum_cli.mirror.store import KeyState, Store
 
 RENEWALS_PER_TTL = 3
 CONCURRENT_REQUESTS_MAX = 32
@@ -29,7 +29,7 @@ class Leases:
         self.held: set[int] = set()
         """The ids of the source leases whose copies in the destination are being renewed."""
 
-    async def prepare(self, entries: Sequence[Entry]) -> list[Entry]:
+    async def prepare(self, entries: Sequence[KeyState]) -> list[KeyState]:
         """Return the writes that copy `entries`, after copying their leases to the destination.
 
         An entry whose lease has ended in the source becomes a delete.
@@ -52,9 +52,9 @@ class Leases:
         originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
         return bool(originals and await self._renew(originals[0]))
 
-    def _converted(self, entry: Entry) -> Entry:
+    def _converted(self, entry: KeyState) -> KeyState:
         if entry.lease not in self.held:
-            return Entry(entry.key, None, 0, entry.revision)
+            return KeyState(entry.key, None, 0, entry.revision)
         return entry._replace(lease=copied_lease(entry.lease))
 
     async def _copy(self, lease: int) -> None:

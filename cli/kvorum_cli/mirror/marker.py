@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.mirror.scope import MARKER_PREFIX, Scope, quoted
-from kvorum_cli.mirror.store import Entry, Revisions, Store, key_in_each_partition, partition_in
+from kvorum_cli.mirror.store import KeyState, Revisions, Store, key_in_each_partition, partition_in
 
 OVERWRITE = "--overwrite replaces and deletes keys until the destination equals the source"
 OWN_REVISIONS_MAX = 100
@@ -55,7 +55,7 @@ class Marker(NamedTuple):
         return json.dumps(dict(zip(self._fields[:-1], self, strict=False))).encode()
 
     @classmethod
-    def decode(cls, entry: Entry | None) -> "Marker":
+    def decode(cls, entry: KeyState | None) -> "Marker":
         """Parse `entry`. Return the default marker if it is None or invalid."""
         if entry is None:
             return cls()
@@ -67,7 +67,7 @@ class Marker(NamedTuple):
         numbers = marker.source_revision, marker.checked, *marker.own_revisions
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
-    def covers(self, entry: Entry) -> bool:
+    def covers(self, entry: KeyState) -> bool:
         """Return whether the change `entry` is known not to be a conflict."""
         return (
             entry.revision <= self.checked  # an earlier check for conflicts included this revision
@@ -104,7 +104,7 @@ class Markers:
         self._scope = scope
         origin = digest(repr((source_id, sorted(set(scope.excluded)))).encode())
         self._own = Marker(origin, secrets.token_hex(8))
-        self._written: dict[int, Entry] = {}
+        self._written: dict[int, KeyState] = {}
         self._keys = key_in_each_partition(destination, MARKER_PREFIX, scope.prefix)
         self._current = dict.fromkeys(self._keys, self._own)
         self.is_claimed = False
@@ -146,7 +146,7 @@ class Markers:
     async def claim(self, revisions: Revisions) -> None:
         """Overwrite the markers, so that an earlier mirror process fails at its next write.
 
-        Changes by other clients after `revisions` count as conflicts.
+        WatchBatch by other clients after `revisions` count as conflicts.
         """
         for partition, checked in revisions.items():
             self._current[partition] = self._own.advanced(checked)
@@ -165,7 +165,7 @@ class Markers:
         for partition, revision in revisions.items():
             self._advance(partition, revision)
 
-    def covers(self, entry: Entry) -> bool:
+    def covers(self, entry: KeyState) -> bool:
         """Return whether the change `entry` is known not to be a conflict."""
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
@@ -174,7 +174,9 @@ class Markers:
         if (await self.read(min(self._written))).process != self._own.process:
             raise _taken_over()
 
-    async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
+    async def write(
+        self, partition: int, entries: Sequence[KeyState], large_key: bytes = b""
+    ) -> None:
         """Write `entries` and a new marker in one txn. Raise Stop if another mirror has taken over.
 
         `large_key` announces the key that the caller writes next with `put`.
@@ -190,7 +192,7 @@ class Markers:
         self._written[partition] = entry
         self._advance(partition, written=[revision])
 
-    async def put(self, partition: int, entry: Entry) -> int:
+    async def put(self, partition: int, entry: KeyState) -> int:
         """Write `entry` with a plain put, and return the revision."""
         revision = await self._destination.put(entry)
         # Record the revision, or the mirror would report it as another client's write.
@@ -202,18 +204,18 @@ class Markers:
         for entry in self._written.values():
             found = await self._destination.get(entry.key)
             if found and Marker.decode(found).process == self._own.process:
-                await self._destination.write_if(found, [Entry(entry.key, None)])
+                await self._destination.write_if(found, [KeyState(entry.key, None)])
 
     def _advance(self, partition: int, checked: int = 0, written: Sequence[int] = ()) -> None:
         self._current[partition] = self._current[partition].advanced(checked, written)
 
-    def _next(self, partition: int, large_key: bytes = b"") -> Entry:
+    def _next(self, partition: int, large_key: bytes = b"") -> KeyState:
         marker = self._current[partition]._replace(
             source_revision=self.source_revision,
             large_key=digest(large_key) if large_key else "",
             nonce=secrets.token_hex(8),
         )
-        return Entry(self._keys[partition], marker.encode())
+        return KeyState(self._keys[partition], marker.encode())
 
 
 def _taken_over() -> Stop:

@@ -5,7 +5,7 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvorum_cli.mirror.store import Entry, Revisions, Store
+from kvorum_cli.mirror.store import KeyState, Revisions, Store
 from kvorum_cli.views.output import escape
 
 MARKER_PREFIX = b"kvorum-mirror/"
@@ -22,7 +22,7 @@ class Scope:
     def __contains__(self, key: bytes) -> bool:
         return key.startswith(self.prefix) and not key.startswith((MARKER_PREFIX, *self.excluded))
 
-    async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[Entry, None]:
+    async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
         """Yield the entries of `store` at `revisions` that are in this scope, in key order."""
         async with aclosing(store.scan(self.prefix, revisions)) as entries:
             async for entry in entries:
@@ -33,8 +33,8 @@ class Scope:
 class Pair(NamedTuple):
     """One key in both clusters. Where it is absent, the value is None."""
 
-    source: Entry
-    destination: Entry
+    source: KeyState
+    destination: KeyState
 
     @property
     def difference(self) -> str:
@@ -48,7 +48,7 @@ class Pair(NamedTuple):
 
 
 async def pairs(
-    source: AsyncGenerator[Entry, None], destination: AsyncGenerator[Entry, None]
+    source: AsyncGenerator[KeyState, None], destination: AsyncGenerator[KeyState, None]
 ) -> AsyncIterator[Pair]:
     """Merge two scans that are in key order, and yield a pair for each key in either."""
     async with aclosing(source), aclosing(destination):
@@ -56,7 +56,7 @@ async def pairs(
         right = await anext(destination, None)
         while left or right:
             key = min(entry.key for entry in (left, right) if entry)
-            absent = Entry(key, None)
+            absent = KeyState(key, None)
             pair = Pair(
                 left if left and left.key == key else absent,
                 right if right and right.key == key else absent,

@@ -17,7 +17,14 @@ from kvorum_cli.mirror.leases import Leases
 from kvorum_cli.mirror.marker import OVERWRITE, Marker, Markers
 from kvorum_cli.mirror.progress import Display, Lag, Progress
 from kvorum_cli.mirror.scope import Pair, Scope, pairs, quoted
-from kvorum_cli.mirror.store import Changes, Entry, Interrupted, Revisions, Store, partition_in
+from kvorum_cli.mirror.store import (
+    Interrupted,
+    KeyState,
+    Revisions,
+    Store,
+    WatchBatch,
+    partition_in,
+)
 from kvorum_cli.mirror.writer import Writer
 
 REPORT_SECONDS = 1.0
@@ -65,7 +72,7 @@ class Session:
         self._writing = asyncio.Lock()
         self._position: Revisions = {}
         """The last copied revision of each source partition."""
-        self._buffer: asyncio.Queue[Changes] = asyncio.Queue()
+        self._buffer: asyncio.Queue[WatchBatch] = asyncio.Queue()
         self._buffered_bytes = 0
 
     async def copy(self, *, overwrite: bool) -> None:
@@ -163,7 +170,7 @@ class Session:
                 if changes.entries:  # etcd before 3.4.25 may report progress ahead of events
                     self._markers.record_checked(changes.position)
 
-    async def _handle_foreign_change(self, entry: Entry) -> None:
+    async def _handle_foreign_change(self, entry: KeyState) -> None:
         """Copy the key again if the expiry of its lease deleted it. Otherwise raise Stop."""
         previous = await self._destination.get(entry.key, entry.revision - 1)
         async with self._writing:

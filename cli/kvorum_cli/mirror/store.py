@@ -14,7 +14,7 @@ PROGRESS_SECONDS = 0.5
 """How often a watch asks the server up to which revision it has sent all events."""
 
 
-class Entry(NamedTuple):
+class KeyState(NamedTuple):
     """A key as of ``revision``. ``value`` is None if the key is deleted."""
 
     key: bytes
@@ -28,10 +28,10 @@ class Entry(NamedTuple):
         return len(self.key) + len(self.value or b"")
 
 
-class Changes(NamedTuple):
+class WatchBatch(NamedTuple):
     """Consecutive watch events, and the revisions that the watch has reached after them."""
 
-    entries: list[Entry]
+    entries: list[KeyState]
     position: Revisions
 
 
@@ -86,23 +86,23 @@ class Store(Protocol):
         """Return the current number of keys with `prefix`."""
         ...
 
-    async def get(self, key: bytes, revision: int = 0) -> Entry | None:
+    async def get(self, key: bytes, revision: int = 0) -> KeyState | None:
         """Return `key` as of `revision` (0 = now), or None if it does not exist."""
         ...
 
-    def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
+    def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[KeyState, None]:
         """Yield the keys with `prefix` as of `revisions`, in key order."""
         ...
 
-    def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
+    def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[WatchBatch, None]:
         """Yield the changes of the keys with `prefix` that are newer than `after`."""
         ...
 
-    async def put(self, entry: Entry) -> int:
+    async def put(self, entry: KeyState) -> int:
         """Write one key unconditionally, and return the revision of the write."""
         ...
 
-    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
+    async def write_if(self, expected: KeyState, entries: Sequence[KeyState]) -> int:
         """Put or delete `entries` atomically if the key ``expected.key`` has the value
         ``expected.value``. This is a compare-and-swap.
 

@@ -10,19 +10,19 @@ from kvorum_cli.mirror.leases import Leases
 from kvorum_cli.mirror.marker import Markers
 from kvorum_cli.mirror.progress import Progress
 from kvorum_cli.mirror.scope import quoted
-from kvorum_cli.mirror.store import Entry, Invalid, LeaseMissing, Rejected, Store, partition_in
+from kvorum_cli.mirror.store import Invalid, KeyState, LeaseMissing, Rejected, Store, partition_in
 
 TXN_KEYS_MAX = 126
 """By default a txn may have 128 compares and operations, and the marker needs two."""
 TXN_BYTES_MAX = 1 << 20
 
 
-def batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+def batches(entries: Iterable[KeyState]) -> Iterator[list[KeyState]]:
     """Split `entries` into txns. The changes of one revision stay together if they fit.
 
     A batch keeps only the last change of each key, because a txn cannot write a key twice.
     """
-    batch: dict[bytes, Entry] = {}
+    batch: dict[bytes, KeyState] = {}
     size = 0
     for _, grouped in groupby(entries, attrgetter("revision")):
         revision = list(grouped)
@@ -55,7 +55,7 @@ class Writer:
         self._leases = leases
         self._progress = progress
 
-    async def write(self, entries: Iterable[Entry]) -> None:
+    async def write(self, entries: Iterable[KeyState]) -> None:
         """Put or delete `entries`, which come from `Leases.prepare`. Calls must not overlap."""
         by_partition = defaultdict(list)
         for entry in entries:
@@ -64,7 +64,7 @@ class Writer:
             for partition, own in by_partition.items():
                 group.create_task(self._write_partition(partition, own))
 
-    async def _write_partition(self, partition: int, entries: list[Entry]) -> None:
+    async def _write_partition(self, partition: int, entries: list[KeyState]) -> None:
         for batch in batches(entries):
             try:
                 await self._write_batch(partition, batch)
@@ -74,11 +74,13 @@ class Writer:
             self._progress.deleted += deleted
             self._progress.written += len(batch) - deleted
 
-    async def _write_after_renewal(self, partition: int, batch: list[Entry]) -> None:
+    async def _write_after_renewal(self, partition: int, batch: list[KeyState]) -> None:
         for entry in batch:
             is_alive = not entry.lease or await self._leases.restore(entry.lease)
             try:
-                await self._write_batch(partition, [entry if is_alive else Entry(entry.key, None)])
+                await self._write_batch(
+                    partition, [entry if is_alive else KeyState(entry.key, None)]
+                )
             except LeaseMissing:
                 raise Rejected(
                     f"cannot attach {quoted(entry.key)} to lease {entry.lease} in the destination "
@@ -87,7 +89,7 @@ class Writer:
                     "or revoke it, which deletes its keys"
                 ) from None
 
-    async def _write_batch(self, partition: int, batch: Sequence[Entry]) -> None:
+    async def _write_batch(self, partition: int, batch: Sequence[KeyState]) -> None:
         try:
             await self._markers.write(partition, batch)
         except Invalid as error:
@@ -99,7 +101,7 @@ class Writer:
             else:
                 await self._write_alone(partition, batch[0])
 
-    async def _write_alone(self, partition: int, entry: Entry) -> None:
+    async def _write_alone(self, partition: int, entry: KeyState) -> None:
         """Write a value that is too large for a txn with a plain put."""
         await self._markers.write(partition, [], large_key=entry.key)
         try:
@@ -109,7 +111,7 @@ class Writer:
         await self._markers.write(partition, [])
 
 
-def _rejection(entry: Entry, error: Invalid) -> Rejected:
+def _rejection(entry: KeyState, error: Invalid) -> Rejected:
     return Rejected(
         f"cannot copy the key {quoted(entry.key)} ({entry.size} bytes with its value): {error}; "
         "skip the key with --exclude, or raise the destination's limit if it is too large"

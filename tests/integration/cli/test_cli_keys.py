@@ -13,7 +13,7 @@ import pytest
 from kvorum import AsyncClient, Client
 from kvorum_cli.commands.browse import usage_by_prefix
 from kvorum_cli.commands.export import Expiries
-from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry
+from kvorum_cli.commands.key_files import INCOMPLETE_LINE, FileEntry
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.main import cli, run
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
@@ -84,7 +84,7 @@ async def test_export_omits_expired_key_but_keeps_refreshed_key(kv: AsyncClient)
     await kv.revoke_lease(lease)
     await kv.put("refreshed", "2", ttl=1000)
     (entry,) = await Expiries(kv).entries(items)
-    assert entry == Entry(b"refreshed", b"1", pytest.approx(1000, abs=100))
+    assert entry == FileEntry(b"refreshed", b"1", pytest.approx(1000, abs=100))
 
 
 @pytest.mark.parametrize(

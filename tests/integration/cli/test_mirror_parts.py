@@ -24,7 +24,7 @@ from kvorum_cli.mirror.runner import compare, connected
 from kvorum_cli.mirror.scope import Scope
 from kvorum_cli.mirror.session import ForeignWrite, Mirror, Session
 from kvorum_cli.mirror.side import Side
-from kvorum_cli.mirror.store import Entry, Rejected, Revisions, Store
+from kvorum_cli.mirror.store import KeyState, Rejected, Revisions, Store
 from kvorum_cli.mirror.writer import Writer
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.wire.grpc_stream import dial
@@ -106,7 +106,7 @@ async def test_writer_restores_an_expired_lease(
     with pytest.RaisesGroup(Done):
         async with asyncio.TaskGroup() as tasks, second.client() as other:
             leases = Leases(source, destination, ALL, tasks)
-            entries = await leases.prepare([Entry(b"a", b"", alive), Entry(b"b", b"", ended)])
+            entries = await leases.prepare([KeyState(b"a", b"", alive), KeyState(b"b", b"", ended)])
             for client, lease in ((other, alive), (other, ended), (kv, ended)):
                 await client.revoke_lease(lease)
             await Writer(destination, markers, leases, Progress()).write(entries)
@@ -121,7 +121,7 @@ async def test_replaced_mirror_cannot_write_or_release(stores: list[Store]) -> N
     for markers in (old, new):
         await markers.claim({1: 0})
     with pytest.raises(Stop) as stop:
-        await old.write(1, [Entry(b"stale", b"")])
+        await old.write(1, [KeyState(b"stale", b"")])
     assert (stop.value.code, await destination.get(b"stale")) == (Exit.LOST, None)
     await old.release()
     await new.check_claim()
@@ -197,10 +197,10 @@ async def test_next_start_finds_a_foreign_write_before_the_last_own_write(
 ) -> None:
     destination = stores[1]
     await (markers := Markers(destination, ALL, 1)).claim(await destination.revisions(b""))
-    await destination.put(Entry(b"kvorum-mirror/unrelated", b""))
-    await markers.write(1, [Entry(b"copied", b"")])
-    await destination.put(Entry(b"foreign", b""))
-    await markers.write(1, [Entry(b"later", b"")])
+    await destination.put(KeyState(b"kvorum-mirror/unrelated", b""))
+    await markers.write(1, [KeyState(b"copied", b"")])
+    await destination.put(KeyState(b"foreign", b""))
+    await markers.write(1, [KeyState(b"later", b"")])
     with pytest.raises(Stop, match="'foreign', which this mirror did not write"):
         await Markers(destination, ALL, 1).check_destination(await destination.revisions(b""))
 
@@ -210,7 +210,7 @@ async def test_writes_of_a_replaced_mirror_are_not_foreign(stores: list[Store]) 
     old, new = Markers(destination, ALL, 1), Markers(destination, ALL, 1)
     await old.claim(await destination.revisions(b""))
     checked = await destination.revisions(b"")
-    await old.write(1, [Entry(b"copied", b"")])
+    await old.write(1, [KeyState(b"copied", b"")])
     await new.claim(checked)
     await Markers(destination, ALL, 1).check_destination(await destination.revisions(b""))
 
@@ -220,7 +220,7 @@ async def test_copy_keeps_a_key_that_was_written_after_the_check(stores: list[St
 
     class RacingMarkers(Markers):
         async def claim(self, revisions: Revisions) -> None:
-            await destination.put(Entry(b"foreign", b""))
+            await destination.put(KeyState(b"foreign", b""))
             await super().claim(revisions)
 
     markers = RacingMarkers(destination, ALL, 1)

@@ -12,16 +12,16 @@ from kvorum_cli.commands.importing import Spool, renamed
 from kvorum_cli.commands.json_stream import CHUNK_BYTES, InputError
 from kvorum_cli.commands.key_files import (
     INCOMPLETE_LINE,
-    Entry,
     EntryReader,
     ExportWriter,
+    FileEntry,
     export_line,
 )
 from kvorum_cli.new_file import new_file
 from kvorum_proto.staged_file import staged_file
 
 VALID_LINE = '{"key": "a", "value": "1"}\n'
-ENTRIES = [Entry("größe".encode(), b"\xff"), Entry(b"empty", b"")]
+ENTRIES = [FileEntry("größe".encode(), b"\xff"), FileEntry(b"empty", b"")]
 EXPORTED_ENTRIES = [
     {"key": "größe", "value": "/w==", "value_encoding": "base64"},
     {"value": "", "key": "empty"},
@@ -46,7 +46,7 @@ DOCUMENTS = {
 }
 
 
-def read(data: bytes, file_format: str | None = None) -> list[Entry]:
+def read(data: bytes, file_format: str | None = None) -> list[FileEntry]:
     return [entry for _, entry in EntryReader(io.BytesIO(data), file_format)]
 
 
@@ -62,8 +62,8 @@ def test_format_is_read_however_it_was_saved(source: str) -> None:
 
 def test_export_lines_are_printable_ascii_and_read_back() -> None:
     entries = [
-        Entry(b"\xff" + bytes(range(256)), "\x1b\x7f\u202e\u2028".encode(), 5, "7"),
-        Entry(b"large", b"\0" * 3 * CHUNK_BYTES, 1.5),
+        FileEntry(b"\xff" + bytes(range(256)), "\x1b\x7f\u202e\u2028".encode(), 5, "7"),
+        FileEntry(b"large", b"\0" * 3 * CHUNK_BYTES, 1.5),
     ]
     text = "".join(map(export_line, entries))
     assert text.isascii()
@@ -73,7 +73,7 @@ def test_export_lines_are_printable_ascii_and_read_back() -> None:
 
 @pytest.mark.parametrize("count", [0, 1, 2, 3])
 def test_export_truncated_at_any_byte_is_rejected(count: int) -> None:
-    entries = [Entry(b"%d" % n, b"v") for n in range(count)]
+    entries = [FileEntry(b"%d" % n, b"v") for n in range(count)]
     writer = ExportWriter(file := io.BytesIO())
     writer.add(entries[:1])
     writer.add(entries[1:])
@@ -134,7 +134,7 @@ def test_interrupted_export_is_rejected_in_a_pipe(count: int, is_killed: bool) -
     with open(writing, "wb") as output:
         writer = ExportWriter(output)
         for _ in range(count):
-            writer.add([Entry(b"a", b"1")])
+            writer.add([FileEntry(b"a", b"1")])
         if not is_killed:
             writer.fail()
     with open(reading, "rb") as pipe, pytest.raises(InputError) as raised:
@@ -206,7 +206,7 @@ def test_key_that_cannot_be_renamed_is_rejected(key: bytes) -> None:
 
 
 def test_repeated_key_starts_a_new_batch() -> None:
-    spool, first, second = Spool(io.BytesIO()), Entry(b"a", b"1"), Entry(b"a", b"2")
+    spool, first, second = Spool(io.BytesIO()), FileEntry(b"a", b"1"), FileEntry(b"a", b"2")
     spool.add(1, first)
     spool.add(2, second)
     assert list(spool.batches()) == [[first], [second]]

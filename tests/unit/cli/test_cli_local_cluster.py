@@ -20,8 +20,8 @@ from kvorum_cli.local.cluster import (
     MANIFEST,
     ClusterOptions,
     LocalCluster,
-    LocalNode,
     Manifest,
+    ManifestNode,
     command_lines,
     load_manifest,
     lock_directory,
@@ -178,7 +178,7 @@ def test_node_counts_as_running_immediately_after_start(tmp_path: Path) -> None:
     """The process list may not show the node's command line yet."""
 
     class SleepingCluster(LocalCluster):
-        def command_of(self, node: LocalNode) -> list[str]:
+        def command_of(self, node: ManifestNode) -> list[str]:
             return [sys.executable, "-c", "import signal; signal.pause()"]
 
     cluster = SleepingCluster(
@@ -263,7 +263,7 @@ def test_node_exiting_with_zero_counts_as_removed(
     tmp_path: Path, code: int, has_left: bool
 ) -> None:
     class ExitingCluster(LocalCluster):
-        def command_of(self, node: LocalNode) -> list[str]:
+        def command_of(self, node: ManifestNode) -> list[str]:
             return [sys.executable, "-c", f"raise SystemExit({code})"]
 
     cluster = ExitingCluster(
@@ -362,7 +362,7 @@ def test_require_server_passes_when_installed() -> None:
 def test_unwritable_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     directory = tmp_path / "file" / "below"
-    cluster = LocalCluster(directory, Manifest((LocalNode("n1", "127.0.0.1:0"),)))
+    cluster = LocalCluster(directory, Manifest((ManifestNode("n1", "127.0.0.1:0"),)))
     code, line = failure_of(lambda: cluster.start(()))
     assert (code, line) == (Exit.REFUSED, f"cannot write {directory}: Not a directory")
 

@@ -15,19 +15,19 @@ from kvorum_cli.mirror.marker import OWN_REVISIONS_MAX, Marker, digest
 from kvorum_cli.mirror.progress import Display, Lag, Progress
 from kvorum_cli.mirror.scope import Pair, Scope, pairs
 from kvorum_cli.mirror.side import parse_endpoints
-from kvorum_cli.mirror.store import Entry
+from kvorum_cli.mirror.store import KeyState
 from kvorum_cli.mirror.writer import TXN_BYTES_MAX, TXN_KEYS_MAX, batches
 from tests.kit.cluster import UNREACHABLE
 
 
-def revision_of(number: int, keys: int, value: bytes = b"") -> list[Entry]:
-    return [Entry(b"%d" % key, value, 0, number) for key in range(keys)]
+def revision_of(number: int, keys: int, value: bytes = b"") -> list[KeyState]:
+    return [KeyState(b"%d" % key, value, 0, number) for key in range(keys)]
 
 
 @given(st.lists(st.integers(1, 2 * TXN_KEYS_MAX), max_size=6))
 def test_batches_reach_the_final_state_and_split_only_large_revisions(sizes: list[int]) -> None:
     entries = [one for number, keys in enumerate(sizes) for one in revision_of(number, keys)]
-    state: dict[bytes, Entry] = {}
+    state: dict[bytes, KeyState] = {}
     for batch in batches(entries):
         assert len({entry.key for entry in batch}) == len(batch) <= TXN_KEYS_MAX
         state.update((entry.key, entry) for entry in batch)
@@ -43,13 +43,18 @@ def test_batches_are_limited_in_bytes() -> None:
 
 
 async def test_pairs_merge_both_scans_in_key_order() -> None:
-    async def scan(*entries: Entry) -> AsyncGenerator[Entry, None]:
+    async def scan(*entries: KeyState) -> AsyncGenerator[KeyState, None]:
         for entry in entries:
             yield entry
 
-    source = scan(Entry(b"a", b""), Entry(b"c", b"1"), Entry(b"d", b"", 1), Entry(b"e", b"", -1))
+    source = scan(
+        KeyState(b"a", b""), KeyState(b"c", b"1"), KeyState(b"d", b"", 1), KeyState(b"e", b"", -1)
+    )
     destination = scan(
-        Entry(b"b", b""), Entry(b"c", b"2"), Entry(b"d", b""), Entry(b"e", b"", 2**63 - 1)
+        KeyState(b"b", b""),
+        KeyState(b"c", b"2"),
+        KeyState(b"d", b""),
+        KeyState(b"e", b"", 2**63 - 1),
     )
     found = [(pair.source.key, pair.difference) async for pair in pairs(source, destination)]
     assert dict(found) == {b"a": "missing", b"b": "extra", b"c": "value", b"d": "lease", b"e": ""}
@@ -63,11 +68,11 @@ def test_scope_omits_excluded_keys_and_markers() -> None:
 
 def test_marker_covers_checked_and_own_revisions_and_the_announced_key() -> None:
     written = Marker("origin", "process", 5, digest(b"large"), "nonce").advanced(3, [4, 7])
-    marker = Marker.decode(Entry(b"marker", written.encode(), 0, 9))
+    marker = Marker.decode(KeyState(b"marker", written.encode(), 0, 9))
     assert marker == written._replace(revision=9)
-    covered = [number for number in range(2, 11) if marker.covers(Entry(b"a", b"", 0, number))]
+    covered = [number for number in range(2, 11) if marker.covers(KeyState(b"a", b"", 0, number))]
     assert covered == [2, 3, 4, 7, 9]
-    assert marker.covers(Entry(b"large", b"", 0, 10))
+    assert marker.covers(KeyState(b"large", b"", 0, 10))
 
 
 def test_marker_size_is_limited() -> None:
@@ -77,7 +82,7 @@ def test_marker_size_is_limited() -> None:
 
 @pytest.mark.parametrize("value", [b"", b"\xff", b"[]", b'{"x": 1}', b'{"source_revision": ""}'])
 def test_unreadable_marker_counts_as_absent(value: bytes) -> None:
-    assert Marker.decode(Entry(b"marker", value, 0, 9)) == Marker.decode(None) == Marker()
+    assert Marker.decode(KeyState(b"marker", value, 0, 9)) == Marker.decode(None) == Marker()
 
 
 def test_lag_is_the_age_of_the_oldest_sample_not_reached() -> None:
@@ -99,7 +104,7 @@ def test_text_progress_is_printed_only_when_it_changes(capsys: pytest.CaptureFix
 
 
 def test_binary_key_in_comparison_is_base64(capsys: pytest.CaptureFixture[str]) -> None:
-    pair = Pair(Entry(b"\xff", b""), Entry(b"\xff", None))
+    pair = Pair(KeyState(b"\xff", b""), KeyState(b"\xff", None))
     with pytest.raises(Stop, match="1 of 1 keys differ"):
         print_comparison(Counter(missing=1), [pair], as_json=True)
     (example,) = json.loads(capsys.readouterr().out)["examples"]
