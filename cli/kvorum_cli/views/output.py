@@ -62,8 +62,7 @@ def as_typed(word: str | Path) -> str:
 
 
 def name_of(word: str) -> str | bytes:
-    """Return the argument `word` as str if it is UTF-8, which reads better in errors, else as
-    bytes.
+    r"""Return `word` as str if it is UTF-8, which reads better in errors, and else as bytes.
 
     >>> name_of("nightly"), name_of("\udcff")
     ('nightly', b'\xff')
@@ -82,7 +81,7 @@ def _escape_character(character: str) -> str:
 
 
 def json_field(name: str, value: bytes) -> dict[str, str]:
-    """Return `{name: value}`, with base64 and an encoding field if `value` is not UTF-8.
+    r"""Return `{name: value}`, with base64 and an encoding field if `value` is not UTF-8.
 
     >>> json_field("value", b"hello"), json_field("value", b"\xff")
     ({'value': 'hello'}, {'value': '/w==', 'value_encoding': 'base64'})
