@@ -53,8 +53,8 @@ Above this limit, a leader rejects new proposals until the log has been compacte
 
 
 class ConsensusCore:
-    """One replica of a Raft group. It holds the term, vote, log and commit index, which are kept
-    when the replica changes its role.
+    """One replica of a group. It holds the term, vote, log and commit index, which are kept when
+    the replica changes its role.
 
                      timeout: pre-vote          quorum of votes, all durable
         Follower ------------------> Candidate -----------------------------> Leader
@@ -219,9 +219,7 @@ class ConsensusCore:
         return delay + 5 * self.slow_ticks * (self.timeout - shortest) // (longest - shortest)
 
     def advance_to(self, ticks: int) -> None:
-        """Set this replica's count of elapsed timer ticks to `ticks`, without running any timers.
-        The caller must ensure that no timeout expires in the skipped ticks.
-        """
+        """Skip to the tick `ticks` without running timers. No timeout may expire in between."""
         self.elapsed += ticks - self.ticks
         self.ticks = ticks
 
@@ -262,9 +260,7 @@ class ConsensusCore:
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
     def record_log_time(self, log_time: int) -> None:
-        """Remember `log_time`, the leader's latest timestamp for log entries, in milliseconds. If
-        this replica is elected later, it can continue the timestamps from that value.
-        """
+        """Remember the leader's `log_time`, from which this replica continues if it is elected."""
         # A leader that runs kvorum 0.1 always reports 0. This replica then uses the timestamp of
         # its last log entry as the log time.
         self._leader_log_time = (self.term, log_time)
@@ -441,16 +437,11 @@ class ConsensusCore:
     # --- Output ---
 
     def has_ready(self) -> bool:
-        """Return whether this replica has pending output for ``ready()`` to return, such as
-        messages to send or entries to write or apply.
-        """
+        """Return whether ``ready()`` has any output."""
         return bool(self.output.messages) or self.has_more_than_messages()
 
     def has_more_than_messages(self) -> bool:
-        """Return whether this replica has pending work other than sending the messages in
-        ``Ready.messages``. Examples are log entries to write or apply, and messages that must wait
-        for a disk sync.
-        """
+        """Return whether ``ready()`` has output other than ``Ready.messages``."""
         output = self.output
         return bool(
             output.messages_after_append
@@ -466,8 +457,8 @@ class ConsensusCore:
         )
 
     def take_messages(self) -> list[tuple[ReplicaId, ConsensusMessage]]:
-        """Return the outgoing messages as (recipient, message) pairs, and clear their queue. This
-        is a faster alternative to ``ready()`` when messages are the only pending output.
+        """Return and clear the outgoing messages. This is faster than ``ready()`` when they are the
+        only output.
         """
         messages, self.output.messages = self.output.messages, []
         return messages
@@ -480,7 +471,8 @@ class ConsensusCore:
         """
         if isinstance(self.state, Leader):
             self.state.flush()
-        output, self.output = self.output, Ready()
+        output = self.output
+        self.output = Ready()
         output.entries = self.log.take_unwritten()
         committed = min(self.commit, self.log.durable)
         if self._deliverable() > self._delivered:
@@ -489,7 +481,8 @@ class ConsensusCore:
         saved = self._saved
         changed = self.term != saved.term or self.vote != saved.vote
         if changed or (output.entries and committed > saved.commit) or self._must_save:
-            self._must_save, self._saved_at = False, self.ticks
+            self._must_save = False
+            self._saved_at = self.ticks
             assert self.term >= saved.term, "the saved term must not decrease"
             self._saved = HardState(self.term, self.vote, max(committed, saved.commit))
             output.hard_state = self._saved
@@ -645,9 +638,7 @@ class ConsensusCore:
         self.commit = index
 
     def may_campaign(self) -> bool:
-        """Return whether this replica may start an election. It must be a voter, and must not be
-        waiting for its lost state machine to be restored.
-        """
+        """Return whether this replica has a vote and is not rebuilding."""
         return self.has_vote() and not self.rebuilding
 
     def has_vote(self) -> bool:
@@ -764,9 +755,6 @@ class ConsensusCore:
         return self.replica in self.log.configuration.all_voters()
 
     def _is_committed_voter(self) -> bool:
-        """Return whether this replica is a voter in the latest committed configuration. A newer,
-        uncommitted configuration is ignored.
-        """
         committed = self.log.configuration_at(self.commit)
         return self.replica in committed.all_voters()
 
@@ -783,12 +771,9 @@ class ConsensusCore:
         )
 
     def record_role_change(self, reason: str) -> None:
-        """Record this replica's new Raft role and the `reason` for it, for the server's log
-        output.
-        """
+        """Report the new role and its `reason` for the server's log output."""
         self.output.transitions.append(RoleChange(self.role, self.term, self.leader, reason))
 
 
 def _is_granted_pre_vote(message: ConsensusMessage) -> bool:
-    """Return whether `message` is a response that grants a pre-vote."""
     return isinstance(message, PreVoteResponse) and message.granted

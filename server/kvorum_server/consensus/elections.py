@@ -43,12 +43,7 @@ class Elections(Protocol):
         ...
 
     def commit_to_send(self, commit: int) -> int:
-        """Return the value for the ``commit`` field of a candidate's vote requests. `commit` is the
-        candidate's commit index.
-
-        The server supports two election protocols. Raft does not use the field and sends 0.
-        Multi-Paxos sends `commit`, so that voters can tell which entries the candidate may lack.
-        """
+        """Return the ``commit`` field of a candidate's vote requests, given its commit index."""
         ...
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
@@ -142,9 +137,6 @@ class Voter:
                 return
 
     def _may_vote_for(self, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether this replica's log allows it to vote for the candidate that sent
-        `request`.
-        """
         core = self.core
         log = core.log
         # A replica that has never received anything may have lost its disk, and with it its votes
@@ -152,7 +144,6 @@ class Voter:
         # the bootstrap record.
         if log.last_index == 0 and not core.is_voter():
             return False
-        # Check that the candidate has enough log entries, compared with this replica.
         return self.elections.may_lead(log, request)
 
     def _yields_to(self, source: ReplicaId, request: PreVoteRequest) -> bool:
@@ -171,9 +162,7 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _should_restart_pre_vote(self, request: PreVoteRequest) -> bool:
-        """Return whether this replica should restart its own pre-vote after rejecting `request`,
-        another candidate's pre-vote request.
-        """
+        """Return whether to restart this replica's pre-vote after rejecting `request`."""
         # Restart if both candidates have lost their connections to the leader, and the other
         # candidate's log is too far behind to win. The other candidate may now grant a pre-vote
         # that it rejected while it was still connected.

@@ -30,9 +30,7 @@ STEP_DOWN_TICKS_MAX = 3
 
 
 REBUILDING_WAIT_TIMEOUTS = 3
-"""The number of election timeouts that a follower waits before it campaigns, if it has lost its
-state machine data. Other followers wait for one timeout.
-"""
+"""The number of election timeouts that a rebuilding follower waits before it campaigns."""
 
 
 class Follower:
@@ -81,9 +79,7 @@ class Follower:
         return True
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a consensus message, such as an append request or a heartbeat, from the replica
-        `source`. The message must belong to the current term.
-        """
+        """Handle a message of the current term."""
         core = self.core
         match message:
             case AppendRequest():
@@ -184,7 +180,9 @@ class Follower:
         log.merge(request.entries, core.commit)
         matched = request.previous_index + len(request.entries)
         assert log.term_of(matched) is not None, "cannot acknowledge a missing entry"
-        core.commit_to(max(core.commit, min(max(request.commit, self._reported), matched)))
+        # Beyond `matched`, this log may still have entries that conflict with the leader's.
+        known_commit = max(request.commit, self._reported)
+        core.commit_to(max(core.commit, min(known_commit, matched)))
         core.send_after_sync(source, AppendResponse(core.term, True, matched_index=matched))
 
     def _send_log(self, source: ReplicaId, request: LogRequest) -> None:

@@ -22,7 +22,8 @@ class Freshness:
         self.log_time = log_time
         # Keep an unapplied pair, or a replica that always lags a little would never reach one.
         if self._pending[0] <= applied and at > self._pending[1]:
-            self._applied, self._pending = self._pending, (index, at)
+            self._applied = self._pending
+            self._pending = (index, at)
 
     def fresh_at(self, applied: int) -> int:
         """Return the latest time at which the state at `applied` was provably current, or 0."""

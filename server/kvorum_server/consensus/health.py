@@ -1,5 +1,5 @@
-"""A leader's view of the health of its Raft group: which replicas respond, which have free disk
-space, and which have lost their state machine data.
+"""A leader's view of the health of its group: which replicas respond, which have free disk space,
+and which have lost their state machine data.
 
 The information comes from heartbeat responses and is valid for one term only.
 """
@@ -23,12 +23,7 @@ For example, a follower ignores new entries while its in-memory log exceeds the 
 
 
 class ReplicaHealth:
-    """Determines which replicas of a group are responsive, have free disk space and have an intact
-    state machine.
-
-    The ``Leader`` object creates this helper and passes in `followers`, its own mapping from
-    replica id to replication progress. This class only reads that mapping.
-    """
+    """Reads the leader's `followers`, and never changes them."""
 
     __slots__ = ("_core", "_followers")
 

@@ -81,9 +81,7 @@ class Leader:
     # --- Input ---
 
     def tick(self) -> bool:
-        """Run the leader's work for one timer tick: send heartbeats or the commit index if due, and
-        step down if it can no longer lead. Return whether the tick caused any work.
-        """
+        """Send due heartbeats and commit indexes, or step down. Return whether there was work."""
         core = self.core
         if self.transferee is not None and core.ticks >= self._transfer_ends_at:
             self.transferee = None
@@ -132,15 +130,14 @@ class Leader:
 
         It doubles in an idle group, because heartbeats are most of an idle node's work.
         """
-        core, config = self.core, self.core.config
+        core = self.core
+        config = self.core.config
         every = config.heartbeat_ticks
         idle_ticks = 0 if self.transferee is not None else core.ticks - self._busy_at
         is_idle = idle_ticks > IDLE_TIMEOUTS * config.election_ticks_max
-        return (
-            2 * every
-            if is_idle and config.election_ticks_min >= IDLE_HEARTBEATS_MIN * every
-            else every
-        )
+        if is_idle and config.election_ticks_min >= IDLE_HEARTBEATS_MIN * every:
+            return 2 * every
+        return every
 
     def _send_heartbeats(self) -> None:
         """Send heartbeats, or step down if no quorum has responded recently or the disk has
@@ -173,7 +170,9 @@ class Leader:
         core = self.core
         timeout = core.config.election_ticks_max
         waited = core.ticks - self._began_at
-        candidates = [(self.followers[one].matched, one) for one in self.health.with_state()]
+        candidates = [
+            (self.followers[replica].matched, replica) for replica in self.health.with_state()
+        ]
         if waited < STUCK_TIMEOUTS * timeout:
             # Prefer the most up-to-date voter whose state machine is intact.
             for _, replica in sorted(candidates, reverse=True):
@@ -343,7 +342,8 @@ class Leader:
         ordered by replica id.
         """
         core = self.core
-        configuration, before = core.log.configuration, dict(self.followers)
+        configuration = core.log.configuration
+        before = dict(self.followers)
         self.followers.clear()
         for replica in configuration.replicas():
             if replica != core.replica:
@@ -393,7 +393,8 @@ class Leader:
         caches them by index range for other followers.
         """
         core = self.core
-        log, end = core.log, self._last_sendable_index(progress)
+        log = core.log
+        end = self._last_sendable_index(progress)
         while self._can_send(progress):
             previous = progress.next_index - 1
             if previous < log.start_index:
@@ -502,7 +503,8 @@ class Leader:
         progress.rebuilding = response.rebuilding
         if progress.state is ProgressState.PROBE:
             # Resend the request that searches for the end of the follower's matching log.
-            progress.lost_probes += progress.probing
+            if progress.probing:
+                progress.lost_probes += 1
             progress.probing = False
             self._replication_due = True
         elif progress.state is ProgressState.SNAPSHOT:
@@ -643,7 +645,8 @@ class Leader:
         idle = log.durable == log.last_index
         has_alternative = bool(self.followers) and not self.core.peers_are_slow
         if idle or log.durable != self._durable or self.core.disk_full or not has_alternative:
-            self._durable, self._durable_at = log.durable, self.core.ticks
+            self._durable = log.durable
+            self._durable_at = self.core.ticks
         waited = self.core.ticks - self._durable_at
         return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
 

@@ -1,4 +1,4 @@
-"""The in-memory, uncompacted part of a replica's Raft log, and how much of it is durable.
+"""The in-memory, uncompacted part of a replica's log, and how much of it is durable.
 
 This module never reads from disk; followers that need compacted entries get a snapshot. The log
 does not store the commit index, so methods that need that index receive it as an argument.
@@ -16,7 +16,7 @@ ENTRY_OVERHEAD_BYTES = 64
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Return the size of the log entry `entry` in bytes: its payload plus a fixed overhead."""
+    """Return the size of `entry` in memory and in messages."""
     return len(entry.payload) + ENTRY_OVERHEAD_BYTES
 
 
@@ -40,8 +40,8 @@ class _PendingWrite:
 
 
 class Log:
-    """A replica's in-memory Raft log. It also tracks which entries have been written to disk, and
-    which of those have been synced.
+    """A replica's in-memory log. It also tracks which entries have been written to disk, and which
+    of those have been synced.
 
     Four indexes divide the log:
 

@@ -60,20 +60,11 @@ class Paxos:
         return mine if mine > term else mine + REPLICAS_MAX
 
     def commit_to_send(self, commit: int) -> int:
-        """Return the commit index to put in the vote requests of a Multi-Paxos election, kvorum's
-        alternative to Raft's election.
-
-        This implementation returns `commit`, the candidate's commit index. The Raft implementation
-        of this method returns 0.
-        """
-        # Voters use the index to determine which entries the candidate may lack (see `may_lead`).
+        """Return `commit`, which shows voters the entries that the candidate may lack."""
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether the candidate that sent `request` has enough log entries to get a vote in
-        a Multi-Paxos election, kvorum's alternative to Raft's election. `log` is the voter's own
-        log.
-        """
+        """Return whether the candidate has, or can fetch, all entries of the voter's `log`."""
         is_complete = log.is_up_to_date(request.last_index, request.last_term)
         # Unlike in Raft, a candidate that is behind is accepted too, because it can fetch the
         # missing entries from a voter after it wins. It is rejected only if it may lack entries
@@ -81,21 +72,11 @@ class Paxos:
         return is_complete or request.commit >= log.start_index
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Create a response that grants the vote for `term` in a Multi-Paxos election, kvorum's
-        alternative to Raft's election.
-
-        The response includes the last index and term of the voter's `log`, so that the winner can
-        find the voter with the most up-to-date log.
-        """
+        """Grant the vote, with the end of `log`, so that the winner can find the best log."""
         return VoteResponse(term, True, log.last_index, log.last_term)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Make the replica that has won the election the leader. `votes` are the votes that it
-        received.
-
-        Unlike Raft, Multi-Paxos can elect a replica that lacks committed entries. If a voter has a
-        more up-to-date log, the winner therefore first fetches the missing entries from that voter.
-        """
+        """Become the leader, after fetching the entries of a voter whose log is more up to date."""
         log = core.log
         # Every committed entry is stored on a write quorum, which overlaps every election quorum.
         # The most up-to-date log among the voters, by term and then index, therefore contains all
@@ -136,20 +117,13 @@ class LogRecovery(Candidate):
         self.votes.update(votes)
         self._voter = voter
         self._end = end
-        """The (term, index) of the last entry in the most up-to-date log among the replicas that
-        voted for this one. This replica must fetch the entries up to that point before it can lead.
-        """
+        """The (term, index) at which the voter's log ends."""
         self._requested = (0, 0)
-        """The (index, term) sent in this replica's latest request for missing log entries. The
-        requested entries start at index + 1.
-        """
+        """The (index, term) after which the latest request asked for entries."""
 
     def tick(self) -> bool:
-        """Handle a timer tick while this Multi-Paxos election winner is fetching the log entries
-        that it lacks. Return whether the tick caused any work.
-
-        Periodically resend the request for the entries, in case it was lost. After the election
-        timeout, campaign again.
+        """Resend the request in case it was lost, or campaign again after the election timeout.
+        Return whether there was work.
         """
         core = self.core
         if core.elapsed >= core.timeout + core.election_delay:
@@ -160,23 +134,13 @@ class LogRecovery(Candidate):
         return False
 
     def request_entries(self, index: int, term: int) -> None:
-        """Request the log entries after `index` from the voter with the most up-to-date log. `term`
-        is the term of this replica's entry at `index`.
-
-        Only Multi-Paxos, kvorum's alternative to Raft, needs this request, because it can elect a
-        replica that lacks entries.
-        """
+        """Request the voter's entries after this replica's entry with `index` and `term`."""
         self._requested = (index, term)
         # The voter uses `index` and `term` to check that the two logs match.
         self.core.send(self._voter, LogRequest(self.core.term, index, term))
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle `message` from the replica `source` while this replica is fetching missing log
-        entries from a voter. Become the leader once those entries are durable.
-
-        Only Multi-Paxos, kvorum's alternative to Raft, has this phase, because it can elect a
-        replica that lacks entries.
-        """
+        """Handle fetched entries and late votes. Lead once the entries are durable."""
         match message:
             case LogResponse() if source == self._voter:
                 self._take_over(message)
@@ -217,11 +181,7 @@ class LogRecovery(Candidate):
             self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Finish a Multi-Paxos election, kvorum's alternative to Raft's election. Become the leader
-        if the received votes are still a quorum.
-
-        The caller must first fetch the log entries that this replica lacks, and sync them to disk.
-        """
+        """Lead if the votes are still a quorum. The fetched entries must be durable."""
         core = self.core
         own = self.votes[core.replica]
         complete = (own.last_term, own.last_index) >= self._end

@@ -50,11 +50,7 @@ class Progress:
     follower's log matches its own. Always False outside ``ProgressState.PROBE``.
     """
     lost_probes: int = 0
-    """The number of consecutive probes that the follower has ignored while it kept responding to
-    heartbeats.
-
-    A probe is an append request that searches for the position where the two logs match.
-    """
+    """The consecutive probes that the follower has ignored while it responded to heartbeats."""
     inflight: deque[int] = field(default_factory=deque)
     """The last log index of each append request in flight to this follower, in ascending order.
     Used only while ``state`` is ``ProgressState.REPLICATE``.
@@ -64,12 +60,7 @@ class Progress:
     sent_at: int = 0
     """The time at which the follower sent its latest heartbeat response (ms, follower's clock)."""
     round_started_at: int = 0
-    """A copy of ``sent_at``, the timestamp in the follower's latest heartbeat response (ms,
-    follower's clock).
-
-    The leader makes this copy whenever it starts a round of heartbeats to confirm its leadership
-    (Raft's ReadIndex).
-    """
+    """The value of ``sent_at`` when the latest read round started."""
     confirmed_at: int = 0
     """The follower's timestamp (ms) after which the leader has confirmed its leadership. It is
     echoed, so that the follower can bound its staleness.

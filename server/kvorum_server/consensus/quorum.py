@@ -127,7 +127,7 @@ def survives(
         for voter in voters
     }
     for left in combinations(voters, len(voters) - failures):
-        if not any(can_serve(configuration, reached[one].intersection(left)) for one in left):
+        if not any(can_serve(configuration, reached[voter].intersection(left)) for voter in left):
             return False
     return True
 
@@ -190,9 +190,7 @@ class Tally:
     rejected: set[ReplicaId] = field(default_factory=set)
 
     def record(self, replica: ReplicaId, granted: bool) -> None:
-        """Record whether `replica` granted its vote. Ignore any later response from that
-        replica.
-        """
+        """Record whether `replica` granted its vote."""
         if replica not in self.granted and replica not in self.rejected:
             (self.granted if granted else self.rejected).add(replica)
         assert not self.granted & self.rejected, "a replica both granted and rejected the vote"

@@ -14,9 +14,7 @@ from kvorum_server.types import PreVoteRequest, ReplicaId, VoteRequest, VoteResp
 
 
 class Raft:
-    """The rules for electing a group's leader with the Raft protocol. The ``Paxos`` class provides
-    the same methods for Multi-Paxos.
-    """
+    """Implements ``Elections`` for Raft."""
 
     __slots__ = ()
 
@@ -25,11 +23,7 @@ class Raft:
         return term + 1
 
     def commit_to_send(self, commit: int) -> int:
-        """Return 0, because Raft vote requests do not need the candidate's commit index.
-
-        This method is part of the ``Elections`` interface. Only the Multi-Paxos implementation
-        sends a commit index.
-        """
+        """Return 0, because Raft vote requests do not need the commit index."""
         return 0
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:

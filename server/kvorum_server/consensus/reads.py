@@ -32,13 +32,9 @@ class ReadRounds:
     boot: int
     counter: int = 0
     round: ReadRound = NO_ROUND
-    """The id of the round of heartbeats that is currently confirming leadership (Raft's ReadIndex),
-    or NO_ROUND if there is none.
-    """
+    """The round in flight, or NO_ROUND."""
     index: int = 0
-    """The read index: the leader's commit index when it last started to confirm its leadership with
-    a round of heartbeats.
-    """
+    """The leader's commit index when the latest round started."""
     confirmers: frozenset[ReplicaId] = frozenset()
     """The replicas whose heartbeat responses confirmed leadership for the last batch of reads.
 
@@ -62,9 +58,7 @@ class ReadRounds:
         self._waiting_requests[follower] = request
 
     def can_start(self) -> bool:
-        """Return whether the leader should start a round of heartbeats to confirm linearizable
-        reads. That is the case if reads are queued and no earlier reads still await confirmation.
-        """
+        """Return whether reads are queued, and no round with reads is in flight."""
         # A round without reads may be in flight, because the leader also runs rounds to let
         # followers bound the staleness of their data. The new round replaces such a round
         # immediately.
@@ -72,7 +66,7 @@ class ReadRounds:
 
     @property
     def has_reads(self) -> bool:
-        """Whether any linearizable reads wait for the round of heartbeats that is in flight."""
+        """Whether any reads wait for the round in flight."""
         return bool(self._in_flight or self.requests)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
@@ -101,9 +95,7 @@ class ReadRounds:
             self._acknowledged.add(replica)
 
     def confirmed(self, configuration: Configuration) -> list[ReadReady]:
-        """If a quorum has answered the current round of heartbeats, end the round and return the
-        reads that it confirmed. Otherwise return an empty list.
-        """
+        """End the round and return its reads if a quorum has responded. Otherwise return []."""
         if self.round is NO_ROUND or not has_quorum(configuration, self._acknowledged):
             return []
         if self.has_reads:
@@ -116,7 +108,8 @@ class ReadRounds:
         """Reject all queued and in-flight reads, because leadership was lost."""
         rejected = [ReadReady(token, None) for token in self._in_flight + self._waiting]
         self._end()
-        self._waiting, self._waiting_requests = [], {}
+        self._waiting = []
+        self._waiting_requests = {}
         return rejected
 
     def _end(self) -> None:
@@ -157,5 +150,6 @@ class FollowerReads:
     def reject_all(self) -> list[ReadReady]:
         """Reject all reads. A late response to the request in flight has no effect."""
         rejected = [ReadReady(token, None) for token in self.in_flight + self.waiting]
-        self.in_flight, self.waiting = [], []
+        self.in_flight = []
+        self.waiting = []
         return rejected

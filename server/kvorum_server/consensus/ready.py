@@ -23,9 +23,7 @@ class Role(enum.Enum):
 
 
 class Randomness(Protocol):
-    """The random number generator that chooses election timeouts. Any ``random.Random`` instance
-    implements this interface.
-    """
+    """The source of election timeouts, such as a ``random.Random``."""
 
     def randrange(self, start: int, stop: int, /) -> int:
         """Return an integer in [start, stop)."""
@@ -44,9 +42,7 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class RoleChange:
-    """A change of a replica's Raft role, such as from follower to candidate, to be reported in the
-    server's log output.
-    """
+    """A change of a replica's role, for the server's log output."""
 
     role: Role
     term: int
@@ -108,9 +104,7 @@ class ProposeRejection(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A summary of one Raft replica's state, used for status pages, for directing clients to the
-    leader, and in tests.
-    """
+    """A summary of one replica's state."""
 
     replica: ReplicaId
     role: Role
@@ -124,9 +118,7 @@ class Status:
     last_index: int
     configuration: Configuration
     matched: dict[ReplicaId, int]
-    """Maps each replica's id to the highest log index that the replica is known to have stored
-    durably. The map is empty unless this replica is the leader.
-    """
+    """On the leader: the highest index that each replica is known to have stored durably."""
     log_bytes: int
     fresh_at: int = 0
     """The latest time (monotonic ms) at which the applied state was provably current, or 0."""
