@@ -59,14 +59,11 @@ _ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 
 
 class MalformedFrame(ValueError):
-    """A peer sent a message (frame) that cannot be decoded or is invalid. The stream to that peer
-    is then closed.
-    """
+    """A peer sent a frame that cannot be decoded or is invalid. Its stream is then closed."""
 
 
 def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
-    """Serialize Raft messages for one peer as a single PeerFrame protobuf. Heartbeats come before
-    the other messages.
+    """Return the messages for one peer as an encoded PeerFrame, with the heartbeats first.
 
     >>> frame = encode_frame([Envelope(1, 1, 2, TimeoutNow(term=3))])
     >>> decode_frame(frame)
@@ -91,9 +88,7 @@ def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
 
 
 def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
-    """Parse the bytes from a peer as a PeerFrame protobuf, without converting the Raft messages in
-    it. Raise MalformedFrame if `data` is not a valid PeerFrame.
-    """
+    """Parse a PeerFrame without converting its messages. Raises MalformedFrame."""
     try:
         return peer_pb2.PeerFrame.FromString(data)
     except DecodeError as error:
@@ -101,16 +96,12 @@ def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
 
 
 def decode_frame(data: bytes) -> tuple[Envelope, ...]:
-    """Return the Raft messages in the encoded PeerFrame `data`, each as an ``Envelope``. Raise
-    MalformedFrame if the frame cannot be parsed or a message is invalid.
-    """
+    """Return the messages in an encoded PeerFrame. Raises MalformedFrame."""
     return envelopes_of(parse_frame(data))
 
 
 def envelopes_of(frame: peer_pb2.PeerFrame) -> tuple[Envelope, ...]:
-    """Return the Raft messages in the parsed `frame`, each as an ``Envelope``. Raise MalformedFrame
-    if a message is invalid.
-    """
+    """Return the messages in `frame`. Raises MalformedFrame."""
     envelopes: list[Envelope] = []
     if frame.HasField("heartbeat_requests"):
         envelopes += _decode_requests(frame.heartbeat_requests)
@@ -129,9 +120,7 @@ def _encode_envelope(envelope: Envelope, proto: peer_pb2.Envelope) -> None:
 
 
 def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
-    """Convert `proto` to an ``Envelope``: a message with its Raft group, sender and recipient.
-    Raise MalformedFrame if the message is missing, of an unknown type, or invalid.
-    """
+    """Convert `proto`. Raise MalformedFrame if its message is missing, unknown or invalid."""
     arm = proto.WhichOneof("message")
     if arm is None:
         raise MalformedFrame(
@@ -144,9 +133,7 @@ def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
 
 
 def _with_entries(value_type: type[Any]) -> tuple[Any, Any]:
-    """Return two functions that convert the message class `value_type` to and from its protobuf.
-    The class is one that carries log entries: AppendRequest or LogResponse.
-    """
+    """Return the encoder and the decoder of AppendRequest or LogResponse."""
 
     def encode(message: AppendRequest | LogResponse, proto: Any) -> None:
         proto.term = message.term
@@ -160,7 +147,8 @@ def _with_entries(value_type: type[Any]) -> tuple[Any, Any]:
         previous: int = proto.previous_index
         entries = [_decode_entry(entry) for entry in proto.entries[:]]
         for offset, entry in enumerate(entries):
-            if entry.index != (index := previous + 1 + offset):
+            index = previous + 1 + offset
+            if entry.index != index:
                 raise MalformedFrame(
                     f"the peer sent log entries out of order: expected entry {index}, got "
                     f"{entry.index}"
@@ -229,7 +217,8 @@ def _encode_requests(
 def _decode_requests(proto: peer_pb2.HeartbeatRequests) -> list[Envelope]:
     columns: list[Any] = [proto.group, proto.source_replica, proto.target_replica, proto.term]
     columns += [proto.commit, proto.round_boot, proto.round_counter, proto.echo, proto.disk_full]
-    rows, envelopes = _rows(columns, proto.log_time), []
+    rows = _rows(columns, proto.log_time)
+    envelopes = []
     for group, source, target, term, commit, boot, counter, echo, full, log_time in rows:
         message = HeartbeatRequest(term, commit, ReadRound(boot, counter), echo, full, log_time)
         envelopes.append(Envelope(group, source, target, message))
@@ -255,7 +244,8 @@ def _encode_responses(
 def _decode_responses(proto: peer_pb2.HeartbeatResponses) -> list[Envelope]:
     columns: list[Any] = [proto.group, proto.source_replica, proto.target_replica, proto.term]
     columns += [proto.round_boot, proto.round_counter, proto.sent_at, proto.disk_full]
-    rows, envelopes = _rows([*columns, proto.watched], proto.rebuilding), []
+    rows = _rows([*columns, proto.watched], proto.rebuilding)
+    envelopes = []
     for group, source, target, term, boot, counter, at, full, watched, rebuilding in rows:
         message = HeartbeatResponse(
             term, ReadRound(boot, counter), at, full, bool(watched), bool(rebuilding)
@@ -312,8 +302,8 @@ def _decode_fitness(proto: peer_pb2.FitnessReport) -> FitnessReport:
 
 
 def _plain(value_type: type[Any]) -> tuple[Any, Any]:
-    """Return (encode, decode) functions that convert between the Python class `value_type` and its
-    protobuf message. The class and the protobuf must have the same fields, all of them scalars.
+    """Return the encoder and the decoder of a class that has the same fields as its protobuf
+    message, all of them scalars.
     """
     names: tuple[str, ...] = value_type.__match_args__
 

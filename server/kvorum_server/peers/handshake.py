@@ -17,8 +17,8 @@ The handshake detects a node that runs on a copy of a data directory in two ways
 A peer keeps these numbers only in memory, so it cannot detect a copy after its own restart.
 
 A new cluster is created by the first node in ``--initial-cluster``. After all initial nodes have
-connected, that node creates the *bootstrap record*, which lists the initial members and settings.
-The record is created only once, and fresh nodes adopt it (see ``placement/bootstrap.py``).
+connected, that node creates the bootstrap record, and the fresh nodes adopt it (see
+``placement/bootstrap.py``).
 """
 
 from collections.abc import Mapping
@@ -40,16 +40,12 @@ class Removed(HandshakeRejected):
 
 
 class NotExpected(HandshakeRejected):
-    """A peer's handshake is rejected for now. It can succeed later, for example after an operator
-    has added that node to the cluster.
-    """
+    """A temporary rejection. For example, an operator may still add the other node."""
 
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """A description of this node for handshakes with other nodes. It holds the node's name and id,
-    which are sent to peers, and the cluster membership, which is used to validate peers.
-    """
+    """The data that this node sends in its hello, and with which it validates those of peers."""
 
     name: str
     identity: int
@@ -58,9 +54,8 @@ class LocalNode:
     initial_cluster_hash: bytes
     bootstrap: Bootstrap | None
     choices: Mapping[str, str] = field(default_factory=dict)
-    """The cluster's values of the options ``consensus`` and ``write_quorum``, for example
-    ``{"consensus": "raft", "write_quorum": "2"}``. If this node belongs to no cluster yet, the
-    values come from its own configuration.
+    """The cluster's values of the options ``consensus`` and ``write_quorum``. A fresh node has its
+    configured values.
     """
     process: int = 0
     """A random number that identifies this process, chosen at every start."""
@@ -90,9 +85,7 @@ class LocalNode:
     accepts_plaintext: bool = False
 
     def hello(self) -> PeerHello:
-        """Return the PeerHello, the first message on a peer stream. It carries this node's
-        identity, cluster id, address and supported versions.
-        """
+        """Return the first message of a peer stream."""
         return PeerHello(
             wire_version_min=WIRE_VERSION_MIN,
             wire_version_max=WIRE_VERSION_MAX,
@@ -117,9 +110,7 @@ class LocalNode:
 
 
 def position(message: LogPosition) -> tuple[int, int]:
-    """Return a position in the write-ahead log as a (file number, offset) tuple, for
-    comparisons.
-    """
+    """Return `message` as a comparable (segment, offset)."""
     return message.segment, message.offset
 
 
@@ -129,12 +120,9 @@ def validate_hello(
     before: PeerHello | None = None,
     reached: tuple[int, int] = (0, 0),
 ) -> None:
-    """Validate a peer's handshake message `other`, and raise HandshakeRejected if this node must
-    not communicate with the peer. `own` describes this node.
-
-    `before` and `reached` are used to detect a peer that runs on a copy of its data directory.
-    `before` is the peer's previous handshake message. `reached` is the highest position in its
-    write-ahead log that the peer has reported so far.
+    """Raise HandshakeRejected if this node must not communicate with the sender of `other`. The
+    peer's previous hello is `before`, and the highest log position that it has reported is
+    `reached`.
 
     >>> own = LocalNode("n1", 7, 1, 1, b"hash", None)
     >>> other = PeerHello(wire_version_min=1, wire_version_max=1, name="n2", identity=7)
@@ -182,10 +170,8 @@ def validate_hello(
 
 
 def check_certificate(other: PeerHello, certified: str) -> None:
-    """Raise NotExpected if the node name in a peer's handshake message differs from the name in the
-    peer's TLS certificate.
-
-    `certified` is the name in the certificate. If it is empty, nothing is checked.
+    """Raise NotExpected unless `certified`, the name in the peer's certificate, is empty or the
+    name in its hello.
     """
     if certified and other.name != certified:
         raise NotExpected(
@@ -210,12 +196,7 @@ def check_removed_name(own: LocalNode, other: PeerHello) -> None:
 
 
 def _is_another_copy(hello: PeerHello, before: PeerHello) -> bool:
-    """Return whether two handshake messages with the same node id come from different copies of one
-    data directory. They do if a new process reports a start count that has not increased.
-
-    The start count is stored in the data directory and increases with every start. `hello` is the
-    new message, and `before` is an earlier one.
-    """
+    """Return whether `hello` is from a new process whose start count has not increased."""
     return hello.boot < before.boot or (
         hello.boot == before.boot and hello.process != before.process
     )
@@ -254,8 +235,7 @@ def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
 
 
 def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) -> None:
-    """Validate a peer's handshake message `other` when this node already belongs to a cluster.
-    Raise HandshakeRejected if the peer must not connect.
+    """Validate a hello on a cluster member.
 
     A peer that has this cluster's id counts as a member unless it was removed. It is accepted even
     if this node's member list does not include it yet.
@@ -296,19 +276,11 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
 
 
 def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
-    """Return the name of the first consensus option that this node and a peer set to different
-    values, or None if there is no conflict.
-
-    `own` describes this node. `other` is the peer's handshake message.
-    """
-    return next(
-        (
-            option
-            for option, value in sorted(other.choices.items())
-            if own.choices.get(option, value) != value
-        ),
-        None,
-    )
+    """Return the first consensus option on which the two nodes disagree, or None."""
+    for option, value in sorted(other.choices.items()):
+        if own.choices.get(option, value) != value:
+            return option
+    return None
 
 
 def _reject_removed(own: LocalNode, other: PeerHello) -> None:
@@ -346,9 +318,7 @@ def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHell
 
 
 def is_member(own: LocalNode, identity: int, name: str = "") -> bool:
-    """Return whether the local node `own` knows of a cluster member whose node id is `identity`. If
-    `name` is not empty, the member must also have that name.
-    """
+    """Return whether `own` knows a member with this `identity` and, if given, this `name`."""
     if own.bootstrap is None:
         return False
     return any(

@@ -28,9 +28,7 @@ EXPECTED = (StreamBroken, MalformedFrame, RejectedByPeer)
 
 
 class PeerConnections:
-    """Owns the asyncio tasks that open, accept and serve the streams to other nodes. Runs on the
-    node's event loop.
-    """
+    """Owns the asyncio tasks that open, accept and serve the streams to other nodes."""
 
     def __init__(
         self,
@@ -60,9 +58,7 @@ class PeerConnections:
         return {identity: seconds for identity, seconds in times.items() if seconds is not None}
 
     def node_using(self, serial: str) -> str:
-        """Return the name of the connected peer whose TLS certificate has the serial number
-        `serial`, or an empty string if there is none.
-        """
+        """Return the name of the connected peer whose certificate has this `serial`, or ""."""
         for transport in self._transports.values():
             names = transport.names if isinstance(transport, AnyStream) else transport.caller.names
             if names.serial == serial:
@@ -83,9 +79,7 @@ class PeerConnections:
         task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Stop tracking the finished asyncio `task`. If it raised an exception, stop the node,
-        because an unhandled exception is a bug.
-        """
+        """Stop the node if `task` raised an exception, because that is a bug."""
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None:
@@ -105,9 +99,7 @@ class PeerConnections:
     # --- Dialling ---
 
     def dial(self, address: str) -> None:
-        """Start an asyncio task that connects to the peer at `address` and reconnects after a
-        disconnect.
-        """
+        """Start a task that keeps a stream to `address` open."""
         self._spawn(self._keep_connected(Dialling(self.streams, address, random.random)))
 
     async def _keep_connected(self, dialling: Dialling) -> None:
@@ -118,8 +110,8 @@ class PeerConnections:
                 dialling.ended(await self._dial_once(contact))
 
     async def _dial_once(self, contact: Contact) -> NodeId:
-        """Connect to the peer `contact`, and exchange messages until the stream ends. Return the
-        peer's node id, or 0 if the connection or the handshake failed.
+        """Connect, and exchange messages until the stream ends. Return the peer's identity, or 0 if
+        the connection or the handshake failed.
         """
         try:
             stream = await self._open(contact.address)
@@ -166,9 +158,7 @@ class PeerConnections:
     # --- Accepting ---
 
     async def accept(self, context: ServicerContext) -> None:
-        """Serve the ``Peer.Exchange`` RPC, a stream that another node has opened: perform the
-        handshake, then exchange messages until the stream ends.
-        """
+        """Serve ``Peer.Exchange``, a stream that another node has opened."""
         task = asyncio.current_task()
         assert task is not None
         self._accepted.add(task)
@@ -190,9 +180,7 @@ class PeerConnections:
             await context.abort(Status[decision.status], decision.reason)
 
     async def _await_redial(self, identity: NodeId) -> None:
-        """Give a disconnected peer a short time to reconnect. If it has not reconnected by then,
-        notify this node's replicas of the disconnect.
-        """
+        """Report a disconnected peer as lost, unless it reconnects within a short time."""
         await asyncio.sleep(self.streams.grace_seconds(random.random()))
         self.streams.report_lost(identity)
 
@@ -201,16 +189,15 @@ class PeerConnections:
     async def _exchange(
         self, peer: PeerHello, transport: AnyStream | ServicerContext
     ) -> StreamDecision:
-        """Exchange messages with `peer` until the stream ends. Return the gRPC status and the
-        reason with which to close the stream.
-        """
+        """Exchange messages until the stream ends, and return how to close it."""
         stream = self.streams.begin(peer)
         decisions: list[StreamDecision] = []
         self._transports[peer.identity] = transport
         self.close_revoked()  # a revocation may have arrived during the hellos
-        for error in await drive(
+        errors = await drive(
             stream, transport, lambda error: decisions.append(self.streams.end(stream, error))
-        ):
+        )
+        for error in errors:
             if not isinstance(error, EXPECTED):
                 raise error
         if self._transports.get(peer.identity) is transport:

@@ -11,9 +11,7 @@ from kvorum_server.replica.outbox import URGENT
 from kvorum_server.types import AppendRequest, Envelope, SnapshotChunk
 
 FRAME_BYTES_MAX: Final = 1024 * 1024
-"""The target size, in bytes, of a frame (a batch of messages for one peer). Messages are added
-until the frame reaches this size, so a frame can be larger.
-"""
+"""The target size of a frame."""
 
 PEER_MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The hard limit for incoming frames. A larger frame ends the stream."""
@@ -21,23 +19,23 @@ PEER_MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 ENVELOPE_BYTES: Final = 64
 
 Packet = list[Envelope] | bytes
-"""Data that is queued for one peer: either a list of messages or an already encoded frame."""
+"""Queued data for one peer: messages, or an already encoded frame."""
 
 
 def envelope_bytes(envelope: Envelope) -> int:
     """Return the approximate encoded size of `envelope`."""
     message = envelope.message
     if isinstance(message, AppendRequest):
-        return ENVELOPE_BYTES + sum(len(e.payload) + ENVELOPE_BYTES for e in message.entries)
+        return ENVELOPE_BYTES + sum(
+            len(entry.payload) + ENVELOPE_BYTES for entry in message.entries
+        )
     if isinstance(message, SnapshotChunk):
         return ENVELOPE_BYTES + sum(len(key) + len(value) for key, value in message.rows)
     return ENVELOPE_BYTES
 
 
 def encode_packets(packets: list[Packet]) -> list[bytes]:
-    """Encode the messages in `packets`, which are queued for one peer, as PeerFrame protobufs of up
-    to about FRAME_BYTES_MAX each. Votes and heartbeats come before other Raft messages.
-    """
+    """Return the frames for `packets`, with votes and heartbeats before other messages."""
     frames = [packet for packet in packets if isinstance(packet, bytes)]
     envelopes = [envelope for packet in packets if isinstance(packet, list) for envelope in packet]
     if len(packets) > 1:  # a single turn's packet is already sorted
@@ -49,7 +47,8 @@ def encode_packets(packets: list[Packet]) -> list[bytes]:
         size += envelope_bytes(envelope)
         if size >= FRAME_BYTES_MAX:
             frames.append(encode_frame(part))
-            part, size = [], 0
+            part = []
+            size = 0
     if part:
         frames.append(encode_frame(part))
     return frames

@@ -1,6 +1,6 @@
 """Decides when to open, accept and close the streams between nodes. This module performs no I/O.
 
-One stream per pair of nodes carries the messages of all Raft groups. This layer has no retries or
+One stream per pair of nodes carries the messages of all groups. This layer has no retries or
 acknowledgements, because the consensus protocol resends lost messages.
 
 Normally the node with the smaller id dials. A node that belongs to no cluster yet knows no ids, so
@@ -74,15 +74,10 @@ class RejectedByPeer(Exception):
 
 
 class LocalPeer(Protocol):
-    """The interface through which the networking code accesses the local node. It provides the
-    node's own details and the addresses of its peers. On the first startup, it also creates the
-    cluster once all initial nodes have connected.
-    """
+    """The part of the local node that ``PeerStreams`` uses."""
 
     def introduction(self) -> LocalNode:
-        """Return this node's data for peer handshakes, such as its name, its node id and the
-        cluster's member list.
-        """
+        """Return this node's current data for handshakes."""
         ...
 
     def contacts(self, connected: int) -> Sequence[Contact]:
@@ -95,12 +90,10 @@ class LocalPeer(Protocol):
         ...
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Return the record of a new cluster's initial members and settings, once all initial nodes
-        have connected. Return None before that, or if this node is not responsible for creating the
-        cluster.
+        """Return the bootstrap record once, on the first initial node, when all others have
+        connected. Otherwise return None.
 
-        `fresh` has the handshakes of the connected nodes that belong to no cluster yet. The record
-        is returned only once.
+        `fresh` has the hellos of the connected nodes that belong to no cluster yet.
         """
         ...
 
@@ -115,12 +108,10 @@ class StreamDecision:
     """The status with which this node ends the stream, or empty for a normal close."""
     reason: str = ""
     removal: str = ""
-    """A message that notifies the peer of its removal from the cluster. Empty if there is no
-    removal to report.
-    """
+    """The message that notifies the peer of its removal from the cluster, or empty."""
     last_frame: bytes = b""
-    """An encoded frame to send before closing the stream, or empty. If this node dialled the peer
-    and rejected its handshake, the frame gives the peer the reason.
+    """A frame to send before closing, or empty. It gives a dialled peer the reason for its
+    rejection.
     """
 
 
@@ -139,9 +130,7 @@ class PeerStream(QueuedStream[Packet]):
         """Whether the peer ended the stream."""
 
     def receive(self, data: bytes) -> None:
-        """Handle the encoded PeerFrame `data` from the peer. Raise MalformedFrame if it is invalid,
-        or RejectedByPeer if it reports that the peer rejects this node.
-        """
+        """Handle an encoded PeerFrame. Raises MalformedFrame or RejectedByPeer."""
         self._receive(self.peer.identity, data)
 
     def receive_end(self) -> None:
@@ -172,12 +161,13 @@ class Dialling:
         """How long to wait for the peer to dial, if dialling is its responsibility."""
 
     def pause(self) -> float | None:
-        """Return the seconds to wait before the next attempt to connect to this peer. Return None
-        to stop trying, because the peer's address is no longer listed or this node is shutting
-        down.
+        """Return the seconds until the next attempt, or None if the address is no longer listed or
+        this node is stopping.
         """
         if self._backoff:
-            backoff, self._backoff, self._wanted = self._backoff, 0.0, None
+            backoff = self._backoff
+            self._backoff = 0.0
+            self._wanted = None
             return backoff * self._random()
         self._wanted = self._streams.known(self._address)
         if self._wanted is None:
@@ -188,22 +178,21 @@ class Dialling:
             return 0.0
         # The peer should open the connection, but it may have a wrong address for this node. This
         # node therefore tries too, soon after startup and then periodically.
-        wait, self._wait = self._wait, FALLBACK_DIAL_SECONDS
+        wait = self._wait
+        self._wait = FALLBACK_DIAL_SECONDS
         return wait * (1 + self._random()) / 2
 
     def contact(self) -> Contact | None:
         """Return the peer to connect to now, or None if no connection attempt is needed."""
-        wanted, streams = self._wanted, self._streams
+        wanted = self._wanted
+        streams = self._streams
         if wanted is None or streams.is_connected(wanted) or streams.known(self._address) != wanted:
             return None
         return wanted
 
     def ended(self, identity: NodeId) -> None:
-        """Record the end of an attempt to connect to this peer, and set the delay before the next
-        attempt.
-
-        Pass the peer's node id as `identity` if a stream was established and has now closed. Pass 0
-        if the attempt failed.
+        """Record the end of an attempt. `identity` is the peer whose stream has closed, or 0 if
+        none was established.
         """
         if not identity:
             # `_lost` is the peer whose stream closed just before this attempt, if any. Report that
@@ -242,8 +231,8 @@ class PeerStreams:
         self._streams: dict[NodeId, PeerStream] = {}
         self._reported: set[NodeId] = set()
         self._moved: dict[NodeId, Contact] = {}
-        """The new addresses of members that have moved, by node id. These addresses were learned in
-        handshakes and override the stored ones. No two entries have the same address.
+        """The addresses of members that have moved, as learned in handshakes. They override the
+        stored ones. No two entries have the same address.
         """
         self._first_members: list[Contact] = []
         """The addresses of the cluster's other members at the time this node joined. They are used
@@ -253,9 +242,7 @@ class PeerStreams:
         self.hellos: dict[NodeId, PeerHello] = {}
         """The latest handshake message of each node that has connected to this process."""
         self.reached: dict[NodeId, tuple[int, int]] = {}
-        """For each peer, the highest (segment, offset) that the peer has reported as durable in its
-        write-ahead log. Used to detect a peer that restarts from an old copy of its data.
-        """
+        """The highest durable log position that each peer has reported (see ``handshake``)."""
         self._rejected_by: set[str] = set()
         self._warned: dict[tuple[str, str], str] = {}
         self._is_closing = False
@@ -285,27 +272,18 @@ class PeerStreams:
                 self._dial(address)
 
     def known(self, address: str) -> Contact | None:
-        """Return the name, id and address of the peer that this node expects at `address`, as a
-        ``Contact``. Return None if no peer is expected there, or if this node is shutting down.
+        """Return the peer that is expected at `address`. Return None if there is none, or if this
+        node is stopping.
         """
         return None if self._is_closing else self._contacts.get(address)
 
     def stop_dialling(self, address: str, lost: NodeId) -> None:
-        """Stop trying to connect to `address`, and notify this node's replicas that the peer there
-        has disconnected.
-
-        `lost` is the id of the node that was last connected at that address.
-        """
+        """Stop dialling `address`, and report the peer `lost`, which was last connected there."""
         self._dialled.discard(address)
         self.report_lost(lost)
 
     def has_to_dial(self, contact: Contact) -> bool:
-        """Return whether this node must open a stream to the peer `contact`. Return False if a
-        stream exists, or if the peer is responsible for opening it.
-
-        This node is responsible if it has the smaller identity, does not know the peer's identity,
-        or belongs to no cluster yet.
-        """
+        """Return whether there is no stream to `contact`, and this node must open it."""
         own = self._member.introduction()
         is_ours = own.bootstrap is None or not contact.identity or contact.identity > own.identity
         return is_ours and not self.is_connected(contact)
@@ -317,31 +295,25 @@ class PeerStreams:
     def without_stream(self, members: Sequence[Contact]) -> list[str]:
         """Return the names of the `members`, other than this node, that are not connected."""
         connected = {self._member.introduction().identity, *self._streams}
-        return [one.name for one in members if one.identity not in connected]
+        return [member.name for member in members if member.identity not in connected]
 
     # --- Sending ---
 
     def send(self, peer: NodeId, envelopes: list[Envelope]) -> None:
-        """Queue Raft messages for sending to the node with the id `peer`. Drop the messages if that
-        node is not connected or its send queue is full.
-        """
+        """Queue messages for `peer`. Drop them if it is not connected or its queue is full."""
         stream = self._streams.get(peer)
         if stream is not None and stream.waiting_bytes <= self._bytes_max:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
 
     def send_log_end(self) -> None:
-        """Tell all connected peers how far this node's write-ahead log is synced to disk.
-
-        The peers use it to detect that this node was restarted from an old copy of its data
-        directory.
-        """
+        """Send the durable end of the write-ahead log to all peers (see ``handshake``)."""
         segment, offset = self._member.introduction().log_end
         frame = PeerFrame(log_end=LogPosition(segment=segment, offset=offset)).SerializeToString()
         for stream in self._streams.values():
             stream.put(frame, len(frame))
 
     def announce(self) -> None:
-        """Send the record of the cluster's initial members and settings to all connected peers.
+        """Send the bootstrap record to all connected peers.
 
         The caller must first store the record durably. Otherwise this node could crash, lose the
         record and create a second one that conflicts with the peers' copies.
@@ -354,8 +326,8 @@ class PeerStreams:
         own = self._member.introduction()
         if own.bootstrap is not None:
             members = [
-                InitialMember(identity=one.identity, name=one.name, address=one.address)
-                for one in own.members
+                InitialMember(identity=member.identity, name=member.name, address=member.address)
+                for member in own.members
             ]
             frame = PeerFrame(bootstrap=own.bootstrap, members=members).SerializeToString()
             stream.put(frame, len(frame))
@@ -373,13 +345,15 @@ class PeerStreams:
         own = self._member.introduction()
         hello = own.hello()
         hello.expected_peer = contact.name
+        # Normally the smaller identity dials. This flag offers to keep the stream anyway.
         hello.keeps_stream = own.bootstrap is not None and 0 < contact.identity < own.identity
         return PeerFrame(hello=hello).SerializeToString()
 
     def answer(self, decision: StreamDecision) -> bytes:
         """Return this node's handshake reply to an incoming connection that was not rejected."""
         hello = self._member.introduction().hello()
-        hello.keeps_stream, hello.removal = decision.is_established, decision.removal
+        hello.keeps_stream = decision.is_established
+        hello.removal = decision.removal
         return PeerFrame(hello=hello).SerializeToString()
 
     def accept(self, first: bytes, certified: str = "") -> StreamDecision:
@@ -393,15 +367,18 @@ class PeerStreams:
         try:
             hello = _hello_in(first)
             if hello.expected_peer not in ("", self._member.introduction().name):
+                # The dialler has reached the wrong node. The reply shows it which one.
                 return StreamDecision(hello)
             self._record_hello(hello, certified)
         except NotExpected as rejection:
             return self._reject(hello, "peer not expected", NOT_EXPECTED, rejection)
         except Removed as rejection:
-            previous = self._reject(hello, "peer refused", REFUSED, rejection)
-            return (
-                StreamDecision(hello, removal=previous.reason) if hello.expected_peer else previous
-            )
+            decision = self._reject(hello, "peer refused", REFUSED, rejection)
+            # A notice in a hello identifies its sender, so that the removed node can trust it (see
+            # `_handle_removal_notice`).
+            if hello.expected_peer:
+                return StreamDecision(hello, removal=decision.reason)
+            return decision
         except HandshakeRejected as rejection:
             return self._reject(hello, "peer refused", REFUSED, rejection)
         except MalformedFrame as error:
@@ -421,10 +398,8 @@ class PeerStreams:
         return StreamDecision(hello, is_established=is_established)
 
     def _has_stream_with(self, hello: PeerHello) -> bool:
-        """Return whether this node already has a stream to the peer process that sent the handshake
-        message `hello`.
-
-        A stream to an earlier process of the same node does not count, because it is dead.
+        """Return whether there is a stream to the process that sent `hello`. A stream to an earlier
+        process of that node is dead.
         """
         stream = self._streams.get(hello.identity)
         return stream is not None and stream.peer.process == hello.process
@@ -436,10 +411,8 @@ class PeerStreams:
         return StreamDecision(hello, status=status, reason=str(error))
 
     def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate a peer's handshake reply on a stream that this node has opened. Return whether
-        to keep the stream and, if not, the reason for closing it.
+        """Validate `first`, the reply on a stream that this node has opened to `contact`.
 
-        `contact` is the peer that this node expected to reach. `first` is the encoded reply.
         `certified` is the name in the peer's certificate, or empty without TLS.
         """
         peer = contact.name or contact.address
@@ -487,11 +460,8 @@ class PeerStreams:
         return StreamDecision(hello, is_established=is_established and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
-        """Log that a connection to a peer failed before the handshake completed. `status` and
-        `reason` are the gRPC status and its message.
-
-        A rejection by the peer also stops this node if this node has not joined a cluster yet, or
-        if most peers reject it and none is connected.
+        """Log the gRPC `status` and `reason` of a connection that failed during the handshake. A
+        rejection may stop this node (see ``_rejected_by_peer``).
         """
         peer = contact.name or contact.address
         if status == REFUSED:
@@ -502,10 +472,8 @@ class PeerStreams:
             self._warn_once("peer unreachable", peer, "", reason)
 
     def _record_hello(self, hello: PeerHello, certified: str) -> None:
-        """Validate and store a peer's handshake message `hello`, or raise HandshakeRejected. If the
-        peer is a new node that is not a member yet, post a JoinRequested event for it.
-
-        `certified` is the name in the peer's certificate, or empty without TLS.
+        """Validate and store `hello`, or raise HandshakeRejected. Post JoinRequested for a new
+        node.
         """
         reached = self.reached.get(hello.identity, (0, 0))
         own = self._member.introduction()
@@ -529,21 +497,13 @@ class PeerStreams:
             )
 
     def _may_exchange(self, hello: PeerHello) -> bool:
-        """Return whether this node may exchange messages with the peer that sent the handshake
-        `hello`.
-
-        If this node belongs to a cluster, return False for a new node that is still waiting to be
-        added to the member list. Return True in all other cases.
-        """
+        """Return False if the peer is a fresh node that this node's cluster has not added yet."""
         own = self._member.introduction()
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
 
     def _learn_address(self, hello: PeerHello) -> None:
-        """Store the address that a connecting member advertises in its handshake `hello`, if this
-        node does not know that address yet.
-
-        An address can be unknown because the member has moved, or because it joined while this node
-        was down.
+        """Store the address in `hello` if it is new: the member has moved, or joined while this
+        node was down.
         """
         if hello.identity in self._streams or self._member.introduction().bootstrap is None:
             return
@@ -553,12 +513,12 @@ class PeerStreams:
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
-        """Return whether this node already has an up-to-date entry for ``hello.address`` in its
-        list of peer addresses. `hello` is a peer's handshake message.
-        """
+        """Return whether this node has an up-to-date contact for ``hello.address``."""
         dialled = self._contacts.get(hello.address)
-        if dialled is None or dialled.identity in (0, hello.identity):
-            return dialled is not None
+        if dialled is None:
+            return False
+        if dialled.identity in (0, hello.identity):
+            return True
         # The address is listed for a node other than the sender of `hello`. That entry is up to
         # date only if the listed node is connected and still advertises this address.
         other = self.hellos.get(dialled.identity)
@@ -569,9 +529,7 @@ class PeerStreams:
         )
 
     def _record_move(self, address: str, hello: PeerHello) -> None:
-        """Record that the member that sent the handshake `hello` has moved to `address`, and start
-        connecting to the new address.
-        """
+        """Record that the sender of `hello` has moved to `address`, and dial it there."""
         self._moved = {
             identity: contact
             for identity, contact in self._moved.items()
@@ -584,11 +542,8 @@ class PeerStreams:
     # --- Rejections ---
 
     def _handle_removal_notice(self, peer: str, hello: PeerHello) -> None:
-        """Handle a peer's notice, in its handshake `hello`, that this node was removed from the
-        cluster.
-
-        If the peer is a member of this node's cluster, stop this node. Otherwise treat the notice
-        as an ordinary rejection of the handshake.
+        """Stop this node if a member reports that it was removed. Treat the notice of any other
+        peer as an ordinary rejection.
         """
         own = self._member.introduction()
         ours = own.bootstrap.cluster_id if own.bootstrap is not None else b""
@@ -608,17 +563,13 @@ class PeerStreams:
         """
         self._warn_once("refused by peer", name, reason, reason)
         self._rejected_by.add(name)
-        others = len(self._contacts)
-        if self._member.introduction().bootstrap is None or (
-            len(self._rejected_by) * 2 > others and not self._reported
-        ):
+        is_fresh = self._member.introduction().bootstrap is None
+        is_rejected_by_most = len(self._rejected_by) * 2 > len(self._contacts)
+        if is_fresh or (is_rejected_by_most and not self._reported):
             self._expelled(reason)
 
     def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
-        """Log that this node connected to the peer `name` and rejected its handshake.
-
-        Also stop this node if it has not joined a cluster yet and `rejection` is permanent.
-        """
+        """Log the `rejection` of a dialled peer. If it is permanent, stop a fresh node."""
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
         # Every rejection except NotExpected is treated as permanent.
@@ -626,10 +577,7 @@ class PeerStreams:
             self._expelled(str(rejection))
 
     def _warn_once(self, event: str, peer: str, kind: str, reason: str) -> None:
-        """Log a warning about `peer`, unless the last such warning had the same cause.
-
-        `event` is the name of the log event. `kind` is a string that identifies the cause.
-        """
+        """Log `event`, unless its last occurrence for `peer` had the same cause, `kind`."""
         if self._warned.get((event, peer)) == kind:
             return
         if len(self._warned) >= WARNINGS_MAX:  # unauthenticated peers can choose any name
@@ -665,7 +613,7 @@ class PeerStreams:
             # stopped.
             present = [self.hellos[identity] for identity in self._streams]
             bootstrap = self._member.create_bootstrap(
-                {one.name: one for one in present if one.fresh}
+                {hello.name: hello for hello in present if hello.fresh}
             )
             if bootstrap is not None:
                 self._post(Bootstrapped(bootstrap))
@@ -682,18 +630,13 @@ class PeerStreams:
             self._post(Received(identity, envelopes))
 
     def _adopt_bootstrap(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
-        """Make this new node a member of the cluster that another node has described in a message.
+        """Adopt a peer's bootstrap record, if this node is fresh and is a member of that cluster.
 
-        `bootstrap` is the record of that cluster's creation: its id, initial members and settings.
-        `members` lists its current members, and is sent only to a node that joins an existing
-        cluster.
-
-        Do nothing if this node already belongs to a cluster, if its ``--initial-cluster`` option
-        describes a different cluster, or if it is neither an initial nor a current member.
+        `members` lists the current members, which a node needs if it joins an existing cluster.
         """
         own = self._member.introduction()
         is_ours = own.joining or bootstrap.initial_cluster_hash == own.initial_cluster_hash
-        is_named = any(one.identity == own.identity for one in (*bootstrap.members, *members))
+        is_named = any(member.identity == own.identity for member in (*bootstrap.members, *members))
         if own.bootstrap is None and is_ours and is_named:
             problem = bootstrap_error(bootstrap, PROTOCOLS)
             if problem:
@@ -702,18 +645,15 @@ class PeerStreams:
                     f"settings): {problem}"
                 )
             self._first_members = [
-                Contact(one.address, one.name, one.identity)
-                for one in members
-                if one.identity != own.identity
+                Contact(member.address, member.name, member.identity)
+                for member in members
+                if member.identity != own.identity
             ]
             self._post(Bootstrapped(bootstrap))
 
     def end(self, stream: PeerStream, error: BaseException | None) -> StreamDecision:
-        """Unregister a stream to a peer after the stream has ended. `error` is the exception that
-        ended it, or None.
-
-        Return the status and reason that the caller should send to the peer, so that both nodes can
-        log why the stream ended.
+        """Unregister a stream that has ended, possibly with `error`. Return the status and reason
+        for the peer, so that both nodes can log why it ended.
         """
         peer = stream.peer
         if self._streams.get(peer.identity) is stream:
@@ -725,34 +665,31 @@ class PeerStreams:
             return StreamDecision(peer)
         if isinstance(error, MalformedFrame):
             return self._reject(peer, "malformed peer frame", MALFORMED, error)
-        ours = ""
-        if error is None and not stream.has_ended:
-            ours = (
-                "the node is stopping"
-                if self._is_closing
-                else "a newer stream has replaced this one"
-            )
-        reason = ours or str(error or "the peer closed the stream")
-        self._log.info("peer lost", peer=peer.name, reason=reason)
-        return StreamDecision(peer, status=REPLACED if ours else "", reason=ours)
+        if error is None and not stream.has_ended:  # this node has closed the stream
+            reason = "a newer stream has replaced this one"
+            if self._is_closing:
+                reason = "the node is stopping"
+            self._log.info("peer lost", peer=peer.name, reason=reason)
+            return StreamDecision(peer, status=REPLACED, reason=reason)
+        self._log.info(
+            "peer lost", peer=peer.name, reason=str(error or "the peer closed the stream")
+        )
+        return StreamDecision(peer)
 
     def grace_seconds(self, random: float) -> float:
         """Return the seconds that a disconnected peer has to reconnect before it counts as lost."""
         return ACCEPT_GRACE_SECONDS + random * self.retry_seconds_max
 
     def report_lost(self, identity: NodeId) -> None:
-        """Notify this node's replicas that a peer has disconnected, unless the peer has already
-        reconnected. `identity` is the peer's node id.
-        """
+        """Notify the replicas that a peer has disconnected, unless it has reconnected."""
         if identity in self._reported and identity not in self._streams:
             self._reported.discard(identity)
             self._post(PeerDisconnected(identity))
 
 
 def _is_misrouted(contact: Contact, hello: PeerHello) -> bool:
-    """Return whether a peer's host name led to the wrong node, as happens with stale DNS records.
-    The node is wrong if its handshake advertises an address other than ``contact.address``. Always
-    return False if ``contact.address`` is an IP address.
+    """Return whether a host name led to a node that advertises another address, as happens with
+    stale DNS records.
     """
     is_name = not is_literal(split_address(contact.address)[0])
     return is_name and hello.address != contact.address
