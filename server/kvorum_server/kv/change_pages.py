@@ -1,7 +1,5 @@
 """Lists all changes of a partition in order, for a continuous backup."""
 
-from bisect import bisect_right
-
 from kvorum_proto.command_pb2 import ChangePage, ChangesQuery, ErrorCode, EventLeases
 from kvorum_proto.wire.backup_file import encode_lease
 from kvorum_server.kv.commands.operations import check_revision
@@ -12,7 +10,7 @@ from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.event_search import CURSOR
 from kvorum_server.kv.versions.mvcc import Versions, fill_item, lease_of
 from kvorum_server.kv.versions.scan import Budget
-from kvorum_server.kv.versions.timeline import trailer_of
+from kvorum_server.kv.versions.timeline import author_of, trailer_of
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_end, table_prefix
 from kvorum_server.storage.time_slice import TimeSlice
@@ -33,11 +31,16 @@ def fill_changes(
         raise Rejection(ErrorCode.INVALID_REQUEST, "the cursor or the revisions are invalid")
     check_revision(versions, after)
     check_revision(versions, until)
-    space, position = versions.space, (EVENT_KEY.pack(after + 1, 0), 0)
-    first, skipped = max(position, CURSOR.unpack(query.cursor)) if query.cursor else position
-    values, current = versions.values(engine), table_prefix(space, Table.CURRENT)
-    time_slice, changes = TimeSlice(engine.clock), page.changes
-    start = table_prefix(space, Table.EVENT) + first
+    space = versions.space
+    position = (EVENT_KEY.pack(after + 1, 0), 0)
+    if query.cursor:
+        position = max(position, CURSOR.unpack(query.cursor))
+    first_row, skipped_events = position
+    values = versions.values(engine)
+    current = table_prefix(space, Table.CURRENT)
+    time_slice = TimeSlice(engine.clock)
+    changes = page.changes
+    start = table_prefix(space, Table.EVENT) + first_row
     for row_key, row in engine.scan(start, table_end(space, Table.EVENT)):
         trailer = trailer_of(row)
         log_time = EVENT_ROW.unpack_from(row)[0] % HAS_TRAILER
@@ -46,13 +49,12 @@ def fill_changes(
             revision = mod_revision(version)
             if revision > until:
                 return b""
-            if revision <= after or index < skipped:
+            if revision <= after or index < skipped_events:
                 continue
             version = values.complete(current + escape(key), version)
             if time_slice.is_over() or not budget.take(len(key) + len(version)):
                 return CURSOR.pack(row_key[PREFIX_BYTES:], index)
-            authors = bisect_right(trailer.revisions, revision)
-            author = trailer.authors[authors - 1] if authors else None
+            author = author_of(trailer, revision)
             identity = lease_of(version)
             record = records.get(index) if identity else None
             change = changes.add(
@@ -61,7 +63,7 @@ def fill_changes(
             fill_item(change.item, key, version)
             if identity:
                 _describe_lease(page, identity, record, leases)
-        skipped = 0
+        skipped_events = 0
     return b""
 
 

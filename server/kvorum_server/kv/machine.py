@@ -175,7 +175,10 @@ class KvMachine:
         self._meta_key = MetaRow.key(space)
         row = overlay.get(self._meta_key)
         meta = MetaRow(revision=FIRST_REVISION) if row is None else MetaRow.decode(space, row)
-        self._space, self._group, self._overlay, self.config = space, group, overlay, config
+        self._space = space
+        self._group = group
+        self._overlay = overlay
+        self.config = config
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
         self._format = meta.format
         self._leases = LeaseTable(space, overlay, config, meta.format)
@@ -183,12 +186,14 @@ class KvMachine:
         self._versions = _load_versions(space, overlay, self._leases, meta, cache, config)
         self.undo_history = UndoHistory(self._versions, overlay, config)
         self._prefetcher = Prefetcher(group, self._versions, overlay, cache, self._leases, config)
-        history, engine = History(space), overlay.engine
+        history = History(space)
+        engine = overlay.engine
         self.changes = Changes(self._versions, history, engine)
         locks = LockTable(self._versions)
         self._locked = locks.held
         self._sweep = sweep = Sweep(self._versions, self._leases, locks, overlay, config)
         self.unfinished: Sequence[Submission] = sweep.pending
+        """The deletes that the last entry has left for ``continue_entry`` (see ``sweep``)."""
         self._operations = Operations(self._versions, self._leases, history, overlay, locks, sweep)
         self._transactions = transactions = Transactions(
             group, space, overlay, self._versions, self._operations, self._leases, locks, config
@@ -212,8 +217,10 @@ class KvMachine:
         self._overdue = OverdueKeys(self._versions, self._leases, locks)
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
-        self._limits, self._range_was_rejected = NO_LIMITS, False
-        self.hash_due, self.effort = False, 0
+        self._limits = NO_LIMITS
+        self._range_was_rejected = False
+        self.hash_due = False
+        self.effort = 0
         self._handlers = self._make_handlers()
         self._session_handlers = self._make_session_handlers()
         self._set_limits(self._stored_limits())
@@ -234,19 +241,20 @@ class KvMachine:
 
     def _set_command_limits(self) -> None:
         # The format decides, because a sweep that resumes after a restart has no entry.
-        config, step_keys = self.config, self.config.range_keys_max
+        config = self.config
+        step_keys = self.config.range_keys_max
         if self._format >= rows_format(SHORT_STEPS_LEVEL):
             step_keys = min(step_keys, STEP_KEYS_MAX)
             if config.scan_page_keys_max > STEP_ITEMS_MAX:
                 config = replace(config, scan_page_keys_max=STEP_ITEMS_MAX)
-        self._command_config, self._sweep.step_keys = config, step_keys
+        self._command_config = config
+        self._sweep.step_keys = step_keys
         self._prefetcher.set_limits(config, step_keys)
 
     def _make_session_handlers(self) -> dict[str, Callable[[Any, int], bytes]]:
         return {"session_open": self._open_session, "session_close": self._close_session}
 
     def _make_handlers(self) -> dict[str, Callable[[Any], bytes]]:
-        """Return a mapping from each command type, such as "put", to its handler function."""
         handlers: dict[str, Callable[[Any], bytes]] = {
             "put": self._put,
             "delete_range": self._delete_range,
@@ -258,7 +266,8 @@ class KvMachine:
             "skip_revisions": self._skip_revisions,
             "adopt_limits": self._adopt_limits,
         }
-        operations, transactions = self._operations, self._transactions
+        operations = self._operations
+        transactions = self._transactions
         for arm, operation in (
             ("delete", operations.delete),
             ("increment", operations.increment),
@@ -278,9 +287,7 @@ class KvMachine:
         return handlers
 
     def admit(self, submission: Submission) -> Error | None:
-        """Validate the command `submission` before it is appended to the log. Return the error that
-        rejects it, or None if it is valid.
-        """
+        """Return the error that keeps `submission` out of the log, or None."""
         return self._admission.admit(submission) or self.pacing.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
@@ -290,7 +297,11 @@ class KvMachine:
         queue = self._transactions.queue
         if not queue:
             return []
-        return [index for index, one in enumerate(submissions) if queue.must_yield(one, log_time)]
+        return [
+            index
+            for index, submission in enumerate(submissions)
+            if queue.must_yield(submission, log_time)
+        ]
 
     def lease_keys(self, lease: int) -> int:
         """Return the number of keys attached to `lease`."""
@@ -331,7 +342,8 @@ class KvMachine:
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
                 submissions = commands_in(entry.payload)
-            revision, superseded_bytes = self._versions.revision, self._versions.superseded_bytes
+            revision = self._versions.revision
+            superseded_bytes = self._versions.superseded_bytes
             results = self._apply_commands(entry, submissions)
             self.effort += (self._versions.superseded_bytes - superseded_bytes) // ROW_BYTES
             assert len(results) == len(submissions), "each submission must have one result"
@@ -353,11 +365,12 @@ class KvMachine:
         return RenewalForecast(self._leases, self._index)
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
-        """Run the client commands `submissions` of the log entry `entry`, and return their encoded
-        results. A retry is not run again if its session and sequence number, or its request id,
-        identify it as a duplicate.
+        """Run the commands of `entry`, and return their encoded results. A duplicate, recognized by
+        its session and sequence or by its request id, gets its stored result.
         """
-        versions, sessions, leases = self._versions, self._sessions, self._leases
+        versions = self._versions
+        sessions = self._sessions
+        leases = self._leases
         self._begin_entry(entry)
         supports_users = entry.level >= USERS_LEVEL
         has_limits = entry.level >= USER_LIMITS_LEVEL
@@ -394,7 +407,9 @@ class KvMachine:
                         result = self._execute(arm, submission)
                         session.keep(sequence, result)
             results.append(result)
-            # The leader normally gives a large delete an entry of its own.
+            # A later command or the state hash must see the whole delete, so the sweep cannot wait
+            # for later turns. This is rare: the leader normally gives a large delete an entry of
+            # its own.
             while self.unfinished and (position + 1 < len(submissions) or self.hash_due):
                 self._sweep.step()
         if self.unfinished:
@@ -408,7 +423,8 @@ class KvMachine:
         return self._with_range_limits(results) if self._range_was_rejected else results
 
     def _begin_entry(self, entry: Entry) -> None:
-        versions, leases = self._versions, self._leases
+        versions = self._versions
+        leases = self._leases
         self._sessions.begin_entry(entry.index, entry.stamp)
         self._request_ids.begin_entry(entry.stamp)
         leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
@@ -417,7 +433,8 @@ class KvMachine:
         versions.timeline.begin_entry(
             entry.payload, entry.level, versions.revision, versions.compacted_revision
         )
-        self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
+        self._transactions.stamp = entry.stamp
+        self._transactions.level = entry.level
         self._sweep.has_own_budget = entry.level >= SWEEP_BUDGET_LEVEL
         if self._transactions.queue:
             self._transactions.queue.prune(entry.stamp)
@@ -425,7 +442,8 @@ class KvMachine:
     def _with_range_limits(self, results: list[bytes]) -> list[bytes]:
         self._range_was_rejected = False
         return [
-            self._with_range_limit(Result.FromString(one)).SerializeToString() for one in results
+            self._with_range_limit(Result.FromString(encoded)).SerializeToString()
+            for encoded in results
         ]
 
     def _with_range_limit(self, result: Result) -> Result:
@@ -484,7 +502,6 @@ class KvMachine:
     # --- Command handlers ---
 
     def _put(self, put: Put) -> bytes:
-        """Apply the command `put`, and return its encoded Result."""
         if (
             put.lease
             or put.previous
@@ -508,8 +525,8 @@ class KvMachine:
         command: object,
         is_step: bool = False,
     ) -> bytes:
-        """Run a `command` that consists of one `operation`, such as a put. Return its encoded
-        Result. With `is_step`, a sweep or a later command deletes the keys beyond one step.
+        """Run a `command` that consists of one `operation`, and return its encoded Result. With
+        `is_step`, a sweep or a later command deletes the keys beyond one step.
         """
         result = Result()
         budget = self._budget(self._transactions.level)
@@ -548,7 +565,10 @@ class KvMachine:
 
     def _compact(self, compact: Compact) -> bytes:
         """Hide or compact old revisions. ``Cleaner`` deletes compacted rows later."""
-        versions, revision, result = self._versions, compact.revision, Result()
+        versions = self._versions
+        revision = compact.revision
+        result = Result()
+        # Hidden revisions exist only from feature level 7. Below it, every mode deletes.
         mode = compact.mode if versions.timeline.records_sizes else Compact.DELETE
         result.compact.revision = versions.revision
         if mode == Compact.DELETE_HIDDEN:
@@ -578,9 +598,11 @@ class KvMachine:
 
     def _adopt_limits(self, command: RaiseLimits) -> bytes:
         """Raise the limits for all later commands."""
-        # At a lower level, the row format would not keep 0.4 out. The leader proposes it again.
+        # At a lower level, release 0.4 could still open the rows, and would ignore the raised
+        # limits. The command then does nothing, and the leader proposes it again.
         if self._transactions.level >= RAISED_LIMITS_LEVEL:
-            raised, stamp = with_raised(self.config, command.limits), self._transactions.stamp
+            raised = with_raised(self.config, command.limits)
+            stamp = self._transactions.stamp
             stored = stored_after(self._stored_limits(), self.config, raised, stamp)
             self._overlay.put(limits_key(self._space), stored.SerializeToString())
             self._set_limits(stored)
@@ -640,7 +662,8 @@ class KvMachine:
     def _read_txn(self, query: Query, log_time: int) -> Result:
         """Run a read-only txn. Like a range, a blocked retry is queued ahead of new writers."""
         self._admission.check_txn_query(query.txn)
-        result, queue = Result(), self._transactions.queue
+        result = Result()
+        queue = self._transactions.queue
         is_retry = bool(query.asked_at) and query.consistency != Query.STALE
         footprint = footprint_of_write(Submission(txn=query.txn)) if is_retry else None
         budget = self._budget(FEATURE_LEVEL)
@@ -677,13 +700,9 @@ class KvMachine:
 
     def maintenance(self, log_time: int) -> list[Submission]:
         """Return the due commands for compaction, lease expiry and transaction record cleanup."""
-        versions, due = self._versions, []
-        revision = versions.visible_revision
-        revision = self._retention.due(log_time, versions.revision, revision) or revision
-        if revision > versions.compacted_revision:
-            revision = self.undo_history.limit(revision, log_time)
-        if self.pacing.revision > versions.compacted_revision:
-            revision = versions.revision
+        versions = self._versions
+        due = []
+        revision = self._revision_to_compact(log_time)
         if revision > versions.compacted_revision:
             due.append(Submission(compact=Compact(revision=revision)))
         if self.unfinished:
@@ -700,6 +719,18 @@ class KvMachine:
         if forget is not None:
             due.append(Submission(forget=forget))
         return due
+
+    def _revision_to_compact(self, log_time: int) -> int:
+        versions = self._versions
+        # Hidden revisions are due for compaction even if they are within the retention limits.
+        visible = versions.visible_revision
+        revision = self._retention.due(log_time, versions.revision, visible) or visible
+        if revision > versions.compacted_revision:
+            revision = self.undo_history.limit(revision, log_time)
+        # On a full disk, the next deletes wait until the history is gone, so none is kept for undo.
+        if self.pacing.revision > versions.compacted_revision:
+            return versions.revision
+        return revision
 
     def awaited_expiry(self) -> Submission | None:
         """Return the command that deletes the overdue keys which have blocked queries, or None."""
@@ -734,10 +765,7 @@ class KvMachine:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return the requests that this partition's leader must send to complete unfinished
-        cross-partition transactions. For example, a request may notify another partition of a
-        commit.
-        """
+        """Return the requests that the leader must send to complete unfinished transactions."""
         if self._transactions.are_finished:
             return ()
         return self._transactions.deferred_requests(log_time, in_flight, level)
@@ -751,9 +779,7 @@ class KvMachine:
         )
 
     def status(self) -> MachineStatus:
-        """Return a summary of this state machine: its last applied entry, its revisions, and its
-        numbers of sessions, leases and transactions.
-        """
+        """Return the last applied entry, the revisions and the sizes of the tables."""
         return MachineStatus(
             applied_index=self._index,
             applied_term=self._term,

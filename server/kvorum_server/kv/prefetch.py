@@ -49,7 +49,8 @@ from kvorum_server.storage.time_slice import TimeSlice
 from kvorum_server.types import DiskRead, GroupId
 
 COMMANDS_PER_READ: Final = 256
-"""For this many of ``apply_commands_max``, one disk read may stay on the event loop: 16 by default.
+"""One disk read per this many of ``apply_commands_max`` may stay on the event loop. By default,
+that allows 16 reads.
 """
 
 READ_SECONDS: Final = 0.001
@@ -84,13 +85,16 @@ class Prefetcher:
 
     def set_limits(self, config: Config, step_keys: int) -> None:
         """Switch to the limits that commands have from now on."""
-        self._config, self._step_keys = config, step_keys
+        self._config = config
+        self._step_keys = step_keys
 
     def start(self, requests: Sequence[Submission | Query]) -> "Prefetch | None":
         """Return a prefetch for `requests`, or None if their reads are few or fast."""
         puts: list[Submission] = []
         others: list[Submission | Query] = []
-        keys, blocking_max, space = 0, self._blocking_max, self._versions.space
+        keys = 0
+        blocking_max = self._blocking_max
+        space = self._versions.space
         for request in requests:
             if isinstance(request, Submission) and request.HasField("put"):
                 puts.append(request)
@@ -108,7 +112,8 @@ class Prefetcher:
 
     def _are_fast(self, puts: list[Submission]) -> bool:
         """Read a sample of the keys into the row cache, and return whether that was fast."""
-        versions, clock = self._versions, self._overlay.engine.clock
+        versions = self._versions
+        clock = self._overlay.engine.clock
         deadline = clock() + self._blocking_max * READ_SECONDS / SAMPLE_STRIDE
         for command in puts[::SAMPLE_STRIDE]:
             put = command.put
@@ -128,8 +133,10 @@ class Prefetcher:
             return 1 if is_single_key(span.key, span.range_end) else UNBOUNDED
         if arm == "txn":
             txn = request.txn
-            keys = sum(UNBOUNDED if one.range_end else 1 for one in txn.compares[:])
-            return keys + sum(self._keys_max(one) for one in txn.success[:] + txn.failure[:])
+            keys = sum(UNBOUNDED if compare.range_end else 1 for compare in txn.compares[:])
+            return keys + sum(
+                self._keys_max(operation) for operation in txn.success[:] + txn.failure[:]
+            )
         if arm in ("prepare", "decide", "validate"):
             part = getattr(request, arm).part
             return UNBOUNDED if part.scans else len(part.reads) + len(part.writes)
@@ -178,12 +185,12 @@ class DryRun:
         rest = [request for request in requests if not self._want_named(request)]
         yield from self._rows.fetch()
         sweep_keys = sweep_keys_max(self._config)
-        for one in rest:
+        for request in rest:
             self._budget = Budget(self._config, sweep_keys, self._step_keys)
             self._compared_left = sweep_keys
-            if isinstance(one, Submission) and _can_stop_early(one):
+            if isinstance(request, Submission) and _can_stop_early(request):
                 self._budget.limit_to_step()
-            yield from self._follow(one)
+            yield from self._follow(request)
         yield from self._rows.fetch()
 
     def _want(self, key: bytes, needs_value: bool) -> None:
@@ -203,11 +210,13 @@ class DryRun:
             self._want(body.key, body.previous)
         elif arm == "range" and is_single_key(body.key, body.range_end):
             self._want(body.key, not (body.keys_only or body.count_only))
+            # A read at a past revision also needs the key's history (see `_past_version`).
             return not 0 < body.revision < REVISION_MAX
         else:
-            for compare in body.compares[:] if arm == "txn" else []:
-                if not compare.range_end:
-                    self._want(compare.key, compare.HasField("value"))
+            if arm == "txn":
+                for compare in body.compares[:]:
+                    if not compare.range_end:
+                        self._want(compare.key, compare.HasField("value"))
             return False
         return True
 
@@ -221,9 +230,13 @@ class DryRun:
             return self._past_version(body) if is_get else self._range(body)
         if arm == "delete_range":
             return self._delete_range(body)
-        if arm in ("lease_revoke", "lease_expire"):
-            return self._end_leases([body.lease] if arm == "lease_revoke" else body.leases[:])
-        return self._part(body.part) if arm in ("prepare", "decide", "validate") else iter(())
+        if arm == "lease_revoke":
+            return self._end_leases([body.lease])
+        if arm == "lease_expire":
+            return self._end_leases(body.leases[:])
+        if arm in ("prepare", "decide", "validate"):
+            return self._part(body.part)
+        return iter(())
 
     def _txn(self, txn: Txn) -> Iterator[None]:
         self._holds = True
@@ -241,7 +254,7 @@ class DryRun:
             if not self._holds:
                 break
         branch = txn.success[:] if self._holds else txn.failure[:]
-        rest = [one for one in branch if not self._want_named(one)]
+        rest = [operation for operation in branch if not self._want_named(operation)]
         for operation in rest:
             if operation.HasField("txn"):
                 yield from self._rows.fetch()
@@ -275,8 +288,9 @@ class DryRun:
                 return
 
     def _delete_range(self, delete: DeleteRange) -> Iterator[None]:
-        budget, bounds = self._budget, self._bounds(delete.key, delete.range_end)
-        if bounds in self._deleted:
+        budget = self._budget
+        bounds = self._bounds(delete.key, delete.range_end)
+        if bounds in self._deleted:  # an earlier delete of this range has read its rows
             return
         self._deleted.add(bounds)
         previous: bool = delete.previous
@@ -300,7 +314,8 @@ class DryRun:
 
     def _count(self, delete: DeleteRange) -> Iterator[None]:
         """Load the rows that a sweep counts into the engine's cache."""
-        budget, has_summaries = self._budget, False
+        budget = self._budget
+        has_summaries = False
         for row in self._rows.scan(self._bounds(delete.key, delete.range_end), ROW, 0):
             if row is None:
                 yield None
@@ -329,7 +344,8 @@ class DryRun:
             if count > budget.keys_left:
                 return
             budget.keys_left -= count
-            for key in [only_key] if only_key else islice(self._leases.iter_keys(identity), count):
+            keys = [only_key] if only_key else islice(self._leases.iter_keys(identity), count)
+            for key in keys:
                 self._want(key, False)
                 if self._rows.must_pause():
                     yield None
@@ -349,7 +365,10 @@ class DryRun:
                     return
 
     def _past_version(self, query: Range) -> Iterator[None]:
-        rows, space, escaped = self._rows, self._space, escape(query.key)
+        """Read the rows that ``History.version_at`` will read, so that the engine caches them."""
+        rows = self._rows
+        space = self._space
+        escaped = escape(query.key)
         if rows.must_pause():
             yield None
         start = table_prefix(space, Table.HISTORY) + escaped
@@ -361,13 +380,14 @@ class DryRun:
                 revision = REVISION.unpack(row_key[-REVISION.size :])[0]
                 first = table_prefix(space, Table.EVENT) + EVENT_KEY.pack(revision, 0)
                 events = rows.overlay.scan(first, table_end(space, Table.EVENT))
-                for _ in islice(events, POINTER.unpack(row)[2] + 1):
+                chunk = POINTER.unpack(row)[2]
+                for _ in islice(events, chunk + 1):
                     if rows.must_pause():
                         yield None
 
 
 class Prefetch:
-    """See ``RunningPrefetch``."""
+    """Implements ``RunningPrefetch`` with the steps of a ``DryRun``."""
 
     def __init__(self, rows: PrefetchedRows, steps: Iterator[None]) -> None:
         self.has_waited = False
@@ -387,7 +407,8 @@ class Prefetch:
                 self.has_waited = True
                 reads.append(rows.read)
             return False
-        self._steps, rows.read = iter(()), None
+        self._steps = iter(())
+        rows.read = None
         return True
 
     def is_waiting(self) -> bool:

@@ -47,7 +47,7 @@ from kvorum_server.storage.time_slice import SHORT_SLICE_SECONDS, SLICE_SECONDS
 
 
 class Queries:
-    """Runs read-only queries against the key-value state of one Raft group."""
+    """Runs read-only queries on one partition."""
 
     __slots__ = (
         "_cleaner",
@@ -150,8 +150,8 @@ class Queries:
             raise
 
     def _check_old_locks(self, kind: str | None, query: Query) -> None:
-        """Raise a LOCKED error if the stale read `query` covers a key with a write lock that is
-        older than the staleness that the query allows. `kind` is the type of query, such as "get".
+        """Raise LOCKED if the stale read `query` covers a write lock that is older than the
+        staleness that it allows.
         """
         # `query.asked_at` is the current time minus the allowed staleness, so the result must
         # include all writes committed by then. A transaction that already held its locks then may
@@ -171,7 +171,8 @@ class Queries:
         if not query.asked_at:
             self._locks.check_read_range(start, range_end)
             return
-        footprint, queue = footprint_of_range(start, range_end), self._transactions.queue
+        footprint = footprint_of_range(start, range_end)
+        queue = self._transactions.queue
         if self._locks.may_read_range(start, range_end):
             queue.leave(footprint)
             return
@@ -179,9 +180,11 @@ class Queries:
         raise locked()
 
     def _changes(self, query: ChangesQuery, log_time: int) -> Result:
-        result, versions = Result(), self._versions
+        result = Result()
+        versions = self._versions
         answer = result.changes
-        answer.revision, answer.log_time = versions.revision, log_time
+        answer.revision = versions.revision
+        answer.log_time = log_time
         if self._leases.records_expiry:
             answer.ttl_renewed_at = self._leases.ttl_renewed_at()
         if query.after_revision != query.until_revision:
@@ -221,16 +224,17 @@ class Queries:
             raise Rejection(ErrorCode.INVALID_REQUEST, "the key is empty")
         if self._tokens is not None and not query.range_end:
             check_token(query.key, self._tokens)
-        if query.revision and not (
-            query.includes_compacted
-            and self._cleaner.intact_revision <= query.revision <= versions.revision
-        ):
-            check_revision(versions, query.revision, query.rejects_hidden)
+        if query.revision:
+            # A compacted revision can still be read until the cleanup deletes one of its rows.
+            is_intact = self._cleaner.intact_revision <= query.revision <= versions.revision
+            if not (query.includes_compacted and is_intact):
+                check_revision(versions, query.revision, query.rejects_hidden)
         is_current = not query.revision
         snapshot = self._engine.snapshot()
         if query.revision == versions.revision:
             query = _without_revision(query)  # the current rows are faster to read
-        budget, values = Budget(self._config), versions.values(snapshot)
+        budget = Budget(self._config)
+        values = versions.values(snapshot)
         page = Page(
             query, versions.revision, Result(), budget, values, etcd_layout=query.etcd_layout
         )
@@ -244,24 +248,27 @@ class Queries:
         if query.readable_bounds and not (query.count_only or query.with_total):
             rows = _readable(rows, Permissions(tuple(query.readable_bounds), (), frozenset()))
         is_counted = bool(query.range_end) and (query.with_total or query.count_only)
-        start, end, total = b"", b"", None
-        # Later pages of a list name a revision and use the marks, because their ranges differ.
+        start = b""
+        end = b""
+        total = None
+        # Only the first page of a list uses the tracked counts. A later page names a revision and
+        # starts at another key, so it uses `Marks` instead.
         if is_counted and is_current:
             start, end = table_range(versions.space, Table.CURRENT, query.key, query.range_end)
             total = versions.counts.find(start, end)
         scan = RangeScan(
             query, snapshot, rows, page, self._config.scan_slice_rows, self._marks, total
         )
-        # Most ranges are small, and cheapest in one step. Later pages of a list are not.
+        # Most ranges are small, and are cheapest to read in one step. A read at a revision is
+        # usually a later page of a long list, so it gets a shorter time slice.
         result = scan.advance(SLICE_SECONDS if is_current else SHORT_SLICE_SECONDS)
         if result is None and total is None and start < end:
+            # The range is too large to count in one step, so track its size from now on.
             scan.on_counted = versions.counts.track(start, end)
         return result or scan
 
     def _lease(self, query: LeaseQuery, log_time: int) -> Result:
-        """Return the details of the lease in `query` and a page of the keys attached to it. The
-        result is empty if the lease does not exist.
-        """
+        """Return the lease and a page of its keys, or an empty result if it does not exist."""
         result = Result()
         answer = result.lease
         answer.SetInParent()

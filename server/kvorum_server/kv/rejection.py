@@ -7,8 +7,7 @@ and stops the node.
 
 Replicas compare hashes of their stored data, which includes the messages of rejected commands. A
 message must therefore be identical on replicas that run different releases. New wording may be used
-only from a new *feature level*, the cluster-wide format version that an operator raises after
-upgrading all nodes. See ``legacy_message`` in :class:`Rejection`.
+only from a new feature level. See ``legacy_message`` in :class:`Rejection`.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
@@ -58,9 +57,7 @@ class Rejection(Exception):
 
 
 def check_token(key: bytes, tokens: TokenRange) -> None:
-    """Raise a Rejection with the code WRONG_GROUP if `key` belongs to another partition. `tokens`
-    is the range of key hashes that this partition owns.
-    """
+    """Raise WRONG_GROUP unless the hash of `key` is in this partition's `tokens`."""
     if not tokens.holds(key):
         raise Rejection(
             ErrorCode.WRONG_GROUP,
@@ -79,5 +76,5 @@ def duplicate_key() -> Rejection:
 
 
 def encoded_error(code: ErrorCode, message: str, rule: str = "") -> bytes:
-    """Return a serialized ``Result`` message that holds an error with `code` and `message`."""
+    """Return an encoded Result with an error."""
     return Rejection(code, message, rule=rule).result().SerializeToString()

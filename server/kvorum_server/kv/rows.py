@@ -26,7 +26,7 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
 Terms in this list:
 
 * An *escaped key* is a user's key, encoded so that a suffix does not change its sort order.
-* An *entry* is a Raft log entry, and a *stamp* is its timestamp in milliseconds. *Last revision*
+* An *entry* is a log entry, and a *stamp* is its timestamp in milliseconds. *Last revision*
   is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
@@ -49,7 +49,7 @@ Terms in this list:
 * A lease is *ending* if it has expired or was revoked. It is *private* if the server created it for
   a single put with a TTL.
 * A *period* is a stamp divided by ``request_id_retention_ms``, until that limit is raised.
-* *not_after* is a transaction's commit deadline, and its *primary* is the Raft group that decides
+* *not_after* is a transaction's commit deadline, and its *primary* is the group that decides
   its outcome.
 * The *cleanup cursor* records how far compacted history has been deleted.
 
@@ -76,10 +76,7 @@ import struct
 from typing import Final
 
 CHUNK_BYTES: Final = 64 * 1024
-"""The size limit, in bytes, for packing several watch events into one storage row.
-
-An event that exceeds the limit by itself is stored alone in a larger row.
-"""
+"""The size limit of an event row. A larger event is stored alone in its row."""
 
 VERSION: Final = struct.Struct(">qqqqHI")
 """A version's header: create revision, mod revision, version counter, lease id, and the chunk and
@@ -87,10 +84,8 @@ byte offset of the event that wrote it.
 """
 
 SUMMARY: Final = struct.Struct(">qqqq")
-"""The layout of a key's metadata when its value is large and stored separately: create revision,
-mod revision, version counter and lease id.
-
-These are also the first fields of the header of every stored value.
+"""A summary, which is also the start of every version: create revision, mod revision, version
+counter and lease id.
 """
 
 EVENT: Final = struct.Struct(">qII")
@@ -123,30 +118,20 @@ SESSION_ROW: Final = struct.Struct(">QQI")
 """A session row's header: stamp, ``acknowledged_below`` and the number of results."""
 
 SESSION_RESULT: Final = struct.Struct(">QI")
-"""The ``struct`` format of the header that precedes each stored result of a client's command.
-
-The fields are the command's sequence number in the client's session, and the length of the result.
-"""
+"""The header of each result in a session row: its sequence number and its length."""
 
 LEASE_ID: Final = struct.Struct(">Q")
-"""The layout of a lease id within a storage key."""
 
 LEASE_ROW: Final = struct.Struct(">qq??")
-"""The layout of a stored lease.
-
-The fields are the TTL (ms), the deadline (ms), whether the lease has expired or was revoked, and
-whether the server created it for a single put with a TTL.
-"""
+"""A lease row: TTL (ms), deadline, and whether the lease is ending and private."""
 
 TTL_INDEX: Final = struct.Struct(">QQ")
-"""The key of an index row: a deadline or an owner, and a lease id. (0, owner) stores a count."""
+"""A ``TtlIndex`` key: a deadline or an owner, and a lease id. (0, owner) stores a count."""
 
 TTL_COUNT: Final = struct.Struct(">Q")
 
 OWNER: Final = struct.Struct(">Q")
-"""The ``struct`` format of the owner's user id, an optional last field of a stored session or
-lease.
-"""
+"""The optional last field of a session or lease row."""
 
 PREPARED_ROW: Final = struct.Struct(">Q")
 """A prepared row's header: the stamp of the entry that acquired the locks. The ``Prepare`` message
@@ -154,9 +139,7 @@ follows, with each increment replaced by a put of its result.
 """
 
 DECIDED_KEY: Final = struct.Struct(">Q16s")
-"""The layout of the storage key of a transaction's outcome: commit deadline (ms), then transaction
-id. The earliest deadline therefore sorts first.
-"""
+"""A decided row's key: ``not_after`` and the transaction id. The earliest deadline sorts first."""
 
 DECIDED_ROW: Final = struct.Struct(">BQI")
 """A decided row's header: outcome, stamp and primary. The groups that have not confirmed the
@@ -166,24 +149,15 @@ outcome follow, each packed with ``PARTICIPANT``.
 PARTICIPANT: Final = struct.Struct(">I")
 
 REQUEST_PERIOD: Final = struct.Struct(">Q")
-"""The ``struct`` format of a period number, which precedes a request id in its storage key.
-
-The period number is the timestamp of the request's Raft log entry, divided by
-``request_id_retention_ms``.
-"""
 
 REQUEST_BYTES: Final = struct.Struct(">Q")
-"""The ``struct`` format of one stored integer. That integer is the number of bytes used by the
-request ids and results that are kept to deduplicate retries.
-"""
+"""The total size of the stored request ids and results."""
 
 REVISION_MAX: Final = 2**63 - 1
 
 
 class HistoryKind(enum.IntEnum):
-    """The first byte of a stored past version of a key, which identifies its format. The numbers of
-    this enum are written to disk, so they must never change.
-    """
+    """The first byte of a history row. The numbers are stored, so they must never change."""
 
     POINTER = 0
     INLINE = 1
@@ -195,30 +169,24 @@ TOMBSTONE: Final = bytes((HistoryKind.TOMBSTONE,))
 
 
 def owner_in(row: bytes, end: int) -> int:
-    """Return the owner's user id from `row`, a stored session or lease. The id is an optional last
-    field at the byte offset `end`. Return 0 (no owner) if the field is absent.
-    """
+    """Return the owner at the offset `end` of a session or lease row, or 0 if it has none."""
     return int(OWNER.unpack_from(row, end)[0]) if len(row) > end else 0
 
 
 def encoded_owner(owner: int) -> bytes:
-    """Encode `owner`, the numeric id of a user, as the last field of a stored value. The id 0 (no
-    owner) is encoded as empty bytes.
-    """
+    """Return the last field of a session or lease row, which is empty without an owner."""
     return OWNER.pack(owner) if owner else b""
 
 
 def mod_revision(version: bytes) -> int:
-    """Return the revision at which a key was last modified, read from its stored record
-    `version`.
-    """
+    """Return the revision that wrote `version`."""
     revision: int = REVISION.unpack_from(version, 8)[0]
     return revision
 
 
 def events_end(row: bytes) -> int:
     """Return the offset at which the events of `row` end and its trailer, if any, starts."""
-    if row[0] < 0x80:
+    if row[0] < 0x80:  # HAS_TRAILER, the highest bit of the header, is not set
         return len(row)
     end = len(row) - TRAILER_LENGTH.size
     length: int = TRAILER_LENGTH.unpack_from(row, end)[0]
@@ -226,13 +194,10 @@ def events_end(row: bytes) -> int:
 
 
 def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
-    """Decode `row`, a storage row that holds watch events of one Raft log entry. Return the events
-    in order.
-
-    Each event is (revision of the key's previous value or 0, key, encoded new value with metadata).
-    """
+    """Return the (previous, key, version) of each event in `row`, in order."""
     found = []
-    offset, end = EVENT_ROW.size, events_end(row)
+    offset = EVENT_ROW.size
+    end = events_end(row)
     while offset < end:
         previous, key_bytes, version_bytes = EVENT.unpack_from(row, offset)
         key_start = offset + EVENT.size

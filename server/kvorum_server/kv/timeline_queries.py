@@ -20,7 +20,7 @@ from kvorum_server.kv.versions.event_leases import leases_by_position
 from kvorum_server.kv.versions.event_search import CURSOR, EventSearch
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
 from kvorum_server.kv.versions.scan import READ_ROWS, Budget
-from kvorum_server.kv.versions.timeline import STEP_US_MAX, trailer_of
+from kvorum_server.kv.versions.timeline import STEP_US_MAX, author_of, trailer_of
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, escape, table_end, table_prefix
 from kvorum_server.types import TO_THE_END
@@ -36,11 +36,13 @@ class Moment(NamedTuple):
 
 def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
     """Return whether the entry has a transaction that may have started by `until_us` (0: ever)."""
+    # A start time beyond this comes from a clock that is ahead, so it excludes no transaction.
     plausible_us = trailer.time_us + CLOCK_SKEW_US_MAX
-    return any(
-        one.transaction and not 0 < until_us < one.started_us <= plausible_us
-        for one in trailer.authors
-    )
+    for author in trailer.authors:
+        started_later = 0 < until_us < author.started_us <= plausible_us
+        if author.transaction and not started_later:
+            return True
+    return False
 
 
 class TimelineQueries:
@@ -60,43 +62,50 @@ class TimelineQueries:
         result = Result()
         page = result.history
         page.compacted_revision = self._versions.compacted_revision
-        page.log_time, page.ttl_ms_min = log_time, self._config.lease_ttl_ms_min
+        page.log_time = log_time
+        page.ttl_ms_min = self._config.lease_ttl_ms_min
         page.SetInParent()
         self._fill(page, query)
         return result
 
     def _fill(self, page: HistoryResult, query: HistoryQuery) -> None:
-        versions, first, range_end = self._versions, query.key, query.range_end
-        range_end = range_end or first + b"\x00"
+        versions = self._versions
+        first = query.key
+        range_end = query.range_end or first + b"\x00"
         is_open = query.range_end == TO_THE_END
-        # Every key of a prefix's range contains these bytes.
-        common = first[:-1] if not is_open and range_end.startswith(first[:-1]) else b""
+        # Every key in the range contains these bytes, so a row without them need not be decoded.
+        common = b""
+        if not query.range_end:
+            common = first
+        elif not is_open and range_end.startswith(first[:-1]):
+            common = first[:-1]
         oldest = max(versions.compacted_revision, query.after_revision)
         newest = query.until_revision if query.until_revision > 0 else REVISION_MAX
-        budget, rows_left = Budget(self._config), self._config.scan_slice_rows
-        values, current = versions.values(self._engine), table_prefix(versions.space, Table.CURRENT)
+        budget = Budget(self._config)
+        rows_left = self._config.scan_slice_rows
+        values = versions.values(self._engine)
+        current = table_prefix(versions.space, Table.CURRENT)
         search = EventSearch(self._engine, versions.space, query, rows_left)
         for name, row, remaining, cost in search.rows(oldest, min(newest, versions.revision)):
             if rows_left <= 0:
                 page.cursor = CURSOR.pack(name, remaining)
                 return
             rows_left -= cost
-            if (common if query.range_end else first) not in row:
+            if common not in row:
                 continue
             trailer = trailer_of(row)
             rows_left -= 1 + len(trailer.authors)
             if query.transactions_only and not _has_transaction(trailer, query.started_until_us):
                 continue
-            found, leases = events(row)[:remaining], leases_by_position(trailer)
+            found = events(row)[:remaining]
+            leases = leases_by_position(trailer)
             rows_left -= len(found)
             for index, (_, key, version) in reversed(list(enumerate(found))):
                 revision = mod_revision(version)
-                if not (
-                    oldest < revision <= newest and first <= key and (key < range_end or is_open)
-                ):
+                is_in_range = first <= key and (key < range_end or is_open)
+                if not (is_in_range and oldest < revision <= newest):
                     continue
-                position = bisect_right(trailer.revisions, revision)
-                author = trailer.authors[position - 1] if position else None
+                author = author_of(trailer, revision)
                 if query.transactions_only and not (author and author.transaction):
                     continue
                 if not query.keys_only:
@@ -112,22 +121,33 @@ class TimelineQueries:
                 fill_item(change.item, key, version, keys_only=query.keys_only)
 
     def revision_at(self, query: TimeQuery) -> Result:
-        """Return the revision that was current at ``query.time_us``, unless that is uncertain."""
+        """Return the revision that was current at ``query.time_us``, unless that is uncertain.
+
+        The runs are searched newest first. If their times contradict each other, the result instead
+        names a *misdated* revision and the range in which the wanted revision lies.
+        """
         result = Result()
-        answer, now_us = result.time, query.now_us + STEP_US_MAX
+        answer = result.time
+        now_us = query.now_us + STEP_US_MAX
         answer.now_us = query.now_us
         runs = list(self._runs())
-        # A revision that is dated after a later one may have been written before the time.
-        ceiling_us, suspect, latest = query.now_us, 0, self._versions.revision
-        is_bounded = False
+        ceiling_us = query.now_us  # the earliest time of the newer runs
+        suspect = 0  # the revision whose time is probably wrong
+        latest = self._versions.revision  # the upper end of the uncertain range
+        is_bounded = False  # whether `suspect` and `latest` are final
         for position, (first, last) in enumerate(runs):
-            found, following = Moment(), first
+            found = Moment()
+            following = first
             if first.time_us <= query.time_us:
                 found, following = self._search(first, last, query.time_us)
             if following.revision and not is_bounded:
-                is_ahead = following.time_us > ceiling_us + CLOCK_SKEW_US_MAX
-                suspect = following.revision if is_ahead else 0
-                latest = latest if is_ahead else found.revision or last.run_start - 1
+                # A revision that is dated after a later one may have been written before the
+                # requested time, although its date says otherwise.
+                if following.time_us > ceiling_us + CLOCK_SKEW_US_MAX:
+                    suspect = following.revision
+                else:
+                    suspect = 0
+                    latest = found.revision or last.run_start - 1
             if not found.revision:
                 ceiling_us = min(ceiling_us, first.time_us)
                 continue
@@ -137,14 +157,18 @@ class TimelineQueries:
                 found.time_us + STEP_US_MAX < end.time_us <= now_us
                 for _, end in runs[position + 1 :]
             ):
-                suspect, is_bounded = suspect or found.revision, True
+                suspect = suspect or found.revision
+                is_bounded = True
                 continue
             if suspect:
                 answer.misdated_revision = suspect
-                answer.earliest_revision, answer.latest_revision = found.revision, latest
+                answer.earliest_revision = found.revision
+                answer.latest_revision = latest
             else:
                 answer.revision = found.revision
             return result
+        # No run has the time. If readable revisions without a time precede the oldest run, report
+        # the last of them, because the wanted revision may be among them.
         answer.oldest_us = runs[-1][0].time_us if runs else 0
         before = runs[-1][1].run_start - 1 if runs else self._versions.revision
         moment = self._moment(before)
@@ -153,12 +177,14 @@ class TimelineQueries:
             answer.undated_revision = before
         if suspect:
             answer.misdated_revision = suspect
-            answer.earliest_revision, answer.latest_revision = answer.undated_revision, latest
+            answer.earliest_revision = answer.undated_revision
+            answer.latest_revision = latest
         return result
 
     def _runs(self) -> Iterator[tuple[Moment, Moment]]:
         """Yield the first and the last readable entry of each run, newest run first."""
-        revision, compacted = self._versions.revision, self._versions.compacted_revision
+        revision = self._versions.revision
+        compacted = self._versions.compacted_revision
         for _ in range(self._config.scan_slice_rows // READ_ROWS + 2):
             last = self._moment(revision)
             if revision < compacted or last.revision != revision or not last.time_us:
@@ -171,7 +197,9 @@ class TimelineQueries:
         if last.time_us <= time_us:
             return last, Moment()
         revisions = range(first.revision, last.revision)
-        count = bisect_right(revisions, time_us, key=lambda one: self._moment(one).time_us)
+        count = bisect_right(
+            revisions, time_us, key=lambda revision: self._moment(revision).time_us
+        )
         return self._moment(revisions[count - 1]), self._moment(first.revision + count)
 
     def _moment(self, revision: int) -> Moment:

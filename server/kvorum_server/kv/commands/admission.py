@@ -46,16 +46,16 @@ RESERVED = b"\x00"
 TRANSACTION_NUMBER_BYTES = 16
 
 TXN_TOTAL_FACTOR = 8
-"""The limit on the total size of a txn, including its nested txns, as a multiple of the option
-``transaction_operations_max``. The size is the number of compares and operations.
+"""The limit on the compares and operations of a txn and its nested txns, as a multiple of
+``transaction_operations_max``.
 """
 
 QUERY_KEYS_MAX = 16_384
-"""The keys and ranges in a query that validates or reserves them, unless ``transaction_keys_max``
-is higher.
+"""The limit on the keys and ranges in a query that validates or reserves them. A higher
+``transaction_keys_max`` overrides it.
 """
 VALIDATED_READS_MAX = 1 << 18
-"""The further reads in a read-only transaction: as many as fit in the client library's 2 MiB."""
+"""The extra reads that a validation may list: as many as fit in the client library's 2 MiB."""
 
 RELATIONS = frozenset(Compare.Relation.values())
 
@@ -115,9 +115,7 @@ class Admission:
         }
 
     def admit(self, submission: Submission) -> Error | None:
-        """Validate the client command `submission`. Return the error that keeps it out of the Raft
-        log, or None if it is valid.
-        """
+        """Return the error that keeps `submission` out of the log, or None if it is valid."""
         arm = submission.WhichOneof("command")
         check = self._checks.get(arm) if arm is not None else None
         try:
@@ -212,6 +210,7 @@ class Admission:
         self._request(txn.ByteSize())
         count_txn(txn, self._config)
         self._txn_contents(txn)
+        # These calls raise Rejection if a branch could write a key twice.
         _written(txn.success[:])
         _written(txn.failure[:])
 
@@ -279,10 +278,6 @@ class Admission:
         _at_most(limit, "transaction_keys_max", len(command.participants), "participants")
 
     def _part(self, part: TransactionPart) -> None:
-        """Validate the sizes and keys of a transaction's reads and writes in one partition.
-
-        Duplicates are rejected.
-        """
         self._request(part.ByteSize())
         _count_part(part, self._config.transaction_keys_max)
         for read in part.reads[:]:
@@ -398,7 +393,8 @@ def count_txn(
     # Two limits apply. `used` adds up the longest list of this txn and of each txn that
     # encloses it. `count` adds up all lists of all txns in the command.
     lengths = len(txn.compares), len(txn.success), len(txn.failure)
-    used, count = used + max(lengths), count + sum(lengths)
+    used += max(lengths)
+    count += sum(lengths)
     _at_most(limit, "transaction_operations_max", used, "operations or compares")
     # Without a total, sibling txns could multiply to a command that stalls the node.
     _at_most(
@@ -414,6 +410,7 @@ def count_txn(
 
 
 def _count_part(part: TransactionPart, limit: int, tolerated: int = 0) -> None:
+    """Raise Rejection if `part` has more keys and ranges than both `limit` and `tolerated`."""
     count = len(part.reads) + len(part.scans) + len(part.writes)
     if count > tolerated:
         _at_most(limit, "transaction_keys_max", count, "keys and ranges")
@@ -489,11 +486,7 @@ def _at_most(limit: int, option: str, found: int, what: str) -> None:
 # --- Duplicate writes ---
 
 _Keys = tuple[bytes, bytes]
-"""The lowest and highest key that one put may write.
-
-They are equal unless the put is *sequential*, which means that the server appends a generated
-number to the key.
-"""
+"""The lowest and highest key that one put may write. They differ only for a sequential put."""
 
 _Ranges = list[tuple[bytes, bytes]]
 

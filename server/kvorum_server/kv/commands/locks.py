@@ -18,11 +18,7 @@ from kvorum_server.kv.versions.mvcc import Versions
 from kvorum_server.types import TO_THE_END
 
 NOW = 1 << 64
-"""A placeholder for the start time of a read, which is later than any real timestamp.
-
-With this value as `asked_at`, ``may_read`` treats every existing write lock as older than the read.
-Any write lock on the key therefore blocks the read.
-"""
+"""The `asked_at` of a first attempt. It is later than any log time, so every write lock counts."""
 
 
 class AppendLock(NamedTuple):
@@ -35,7 +31,7 @@ class AppendLock(NamedTuple):
 
 
 class LockTable:
-    """The key locks that transactions hold in one Raft group, by transaction id.
+    """The key locks that transactions hold in one group, by transaction id.
 
     The table is rebuilt from the rows of prepared transactions after a restart or snapshot. It is
     small, because a transaction holds its locks for only two round trips, so range checks scan the
@@ -59,9 +55,7 @@ class LockTable:
         self.held: dict[bytes, TransactionPart] = {}
         """The keys and ranges that each transaction has locked. Empty if there are no locks."""
         self._since: dict[bytes, int] = {}
-        """Maps a transaction id to the timestamp (ms) of the Raft log entry that acquired its
-        locks. The oldest transaction is first.
-        """
+        """The log time at which each transaction acquired its locks, oldest first."""
         self._writers: dict[bytes, bytes] = {}
         self._readers: dict[bytes, set[bytes]] = {}
         self._scans: list[tuple[bytes, bytes, bytes]] = []
@@ -71,9 +65,7 @@ class LockTable:
     # --- Acquire and release ---
 
     def add(self, number: bytes, part: TransactionPart, since: int = 0) -> None:
-        """Lock the keys that a transaction reads and writes in this group, as listed in `part`.
-        `number` is the transaction's id, and `since` is when it prepared (ms, on the group's
-        clock).
+        """Lock the keys of `part` for the transaction `number`, which prepared at log time `since`.
 
         The caller has checked that there are no conflicting locks.
         """
@@ -81,7 +73,8 @@ class LockTable:
         self.held[number] = part
         self._since[number] = since
         if part.first_suffix:
-            for prefix in sorted({one.put.key for one in part.writes if one.put.sequential}):
+            prefixes = {write.put.key for write in part.writes if write.put.sequential}
+            for prefix in sorted(prefixes):
                 lock = AppendLock(number, prefix, part.first_suffix, part.shares_appends)
                 self._appends.append(lock)
         for key in _written_keys(part):
@@ -112,11 +105,10 @@ class LockTable:
     # --- Queries ---
 
     def may_read(self, key: bytes, asked_at: int = NOW) -> bool:
-        """Return whether `key` may be read, which is the case unless a transaction has locked it
-        for writing.
+        """Return whether `key` has no write lock from the log time `asked_at` or earlier.
 
-        `asked_at` is when the client first tried this read (ms, on the Raft group's clock). Later
-        locks are ignored, because their transactions had not committed when the read started.
+        `asked_at` is the time of the client's first attempt. Later locks are ignored, because their
+        transactions had not committed when the read started.
         """
         writer = self._writers.get(key)
         if writer is None and self._appends:
@@ -127,8 +119,7 @@ class LockTable:
         return writer is None or self._since[writer] > asked_at
 
     def may_write(self, key: bytes, is_append: bool = False) -> bool:
-        """Return whether `key` may be written: no transaction has locked it for reading or writing,
-        and it is not in a range that a transaction has locked for reading.
+        """Return whether `key` is free of all locks, including those on ranges.
 
         Keys that do not exist can be locked too, which prevents phantom reads. With `is_append`,
         shared locks of sequential puts do not count.
@@ -168,16 +159,14 @@ class LockTable:
         return transactions
 
     def written_since(self, start: bytes, range_end: bytes) -> int:
-        """Return when the oldest write lock on a key in [`start`, `range_end`) was acquired, in
-        milliseconds on the group's clock. The range must contain such a lock.
-        """
-        writers = [one for key, one in self._writers.items() if is_in_range(key, start, range_end)]
-        return min(self._since[one] for one in writers + self._appenders(start, range_end))
+        """Return the log time of the oldest write lock in the range, which must have one."""
+        writers = [
+            number for key, number in self._writers.items() if is_in_range(key, start, range_end)
+        ]
+        return min(self._since[number] for number in writers + self._appenders(start, range_end))
 
     def prepared_until(self, log_time: int) -> Iterator[TransactionPart]:
-        """Yield the read and write sets of each transaction that acquired its locks at or before
-        the Raft log timestamp `log_time` (ms).
-        """
+        """Yield the part of each transaction that acquired its locks at or before `log_time`."""
         for number, since in self._since.items():
             if since > log_time:
                 return
@@ -228,9 +217,7 @@ def locked() -> Rejection:
 
 
 def yielded() -> Rejection:
-    """Return the Rejection for a command that must let an earlier request for the same keys go
-    first. The error code is LOCKED.
-    """
+    """Return the LOCKED rejection of a command that must let an earlier request go first."""
     rejection = Rejection(
         ErrorCode.LOCKED, "an earlier request is waiting for these keys; try again"
     )
@@ -240,6 +227,7 @@ def yielded() -> Rejection:
 
 def sequential_range(prefix: bytes, first_suffix: int) -> tuple[bytes, bytes]:
     """Return the range of the keys that a sequential put may create from `first_suffix` on."""
+    # A suffix is hexadecimal, so "g" sorts after every suffix.
     return prefix + b"%016x" % first_suffix, prefix + b"g"
 
 
@@ -248,7 +236,6 @@ def _written_keys(part: TransactionPart) -> list[bytes]:
 
 
 def key_of(operation: Operation) -> bytes:
-    """Return the key of a transaction's write operation."""
     key: bytes = getattr(operation, operation.WhichOneof("operation") or "").key
     return key
 

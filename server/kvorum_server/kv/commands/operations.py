@@ -1,4 +1,4 @@
-"""Basic operations on a Raft group's key-value store, such as put and delete, alone or in a txn.
+"""Basic operations on a partition's keys and leases, alone or in a txn.
 
 Each operation fills in a Result, or raises Rejection before it has changed anything. The revision
 in a result is the group's revision after the command; all writes of a txn share one revision.
@@ -47,7 +47,7 @@ _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 
 class Operations:
-    """Executes puts, deletes, reads and other operations on one Raft group's keys and leases."""
+    """Executes the operations. It checks the locks, and the caller commits the revision."""
 
     __slots__ = ("_history", "_leases", "_locks", "_overlay", "_sweep", "_versions")
 
@@ -68,11 +68,11 @@ class Operations:
         self._overlay = overlay
 
     def put(self, put: Put, result: Result, budget: Budget) -> None:
-        """Set a key's value. Raise a KEY_NOT_FOUND error if the key does not exist and the put asks
-        to keep its current value or lease (``ignore_value``, ``ignore_lease``).
-        """
+        """Set a key's value. With ``ignore_value`` or ``ignore_lease``, the key must exist."""
         versions = self._versions
-        key, value, lease = put.key, put.value, put.lease
+        key = put.key
+        value = put.value
+        lease = put.lease
         if put.sequential:
             key = self._sequential(key)
             result.put.key = key
@@ -103,9 +103,7 @@ class Operations:
         result.put.revision = versions.revision_so_far
 
     def _sequential(self, prefix: bytes) -> bytes:
-        """Return a new key that consists of `prefix` followed by the next revision as 16 hex
-        digits. This implements the put option that appends the revision to the key.
-        """
+        """Return `prefix` followed by the next revision as 16 hex digits."""
         key = prefix + b"%016x" % (self._versions.revision + 1)
         self.check_written(key)
         return key
@@ -144,7 +142,8 @@ class Operations:
         An atomic request may leave keys to the sweep. If it exceeds `budget`, delete nothing and
         raise RANGE_TOO_LARGE.
         """
-        versions, response = self._versions, result.delete_range
+        versions = self._versions
+        response = result.delete_range
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
         if budget.sweep_keys_left and delete.atomic and delete.range_end and not delete.previous:
@@ -152,7 +151,8 @@ class Operations:
             response.revision = versions.revision_so_far
             return
         to_delete: list[tuple[bytes, bytes]] = []
-        next_key, scanned_bytes = b"", 0
+        next_key = b""
+        scanned_bytes = 0
         for row_key, version in self._sweep.rows(Range(key=delete.key, range_end=delete.range_end)):
             key = unescape(row_key[PREFIX_BYTES:])
             if delete.previous:
@@ -169,12 +169,15 @@ class Operations:
             scanned_bytes += len(version)
         if next_key and delete.atomic:
             raise too_large()
+        # From feature level 6, one step may delete fewer keys than the command may cover. The sweep
+        # then deletes the listed keys, and the loop below only counts and reports them.
         is_swept = bool(delete.range_end) and len(to_delete) > budget.direct_keys_left
         if is_swept:
             budget.step_keys_left = min(budget.step_keys_left, budget.direct_keys_left)
             listed = DeleteRange(key=delete.key, range_end=next_key or delete.range_end)
             self._sweep.delete_range(listed, budget)
-        deleted, bytes_before = 0, versions.superseded_bytes
+        deleted = 0
+        bytes_before = versions.superseded_bytes
         for key, version in to_delete:
             if 0 < bytes_max <= versions.superseded_bytes - bytes_before:
                 next_key = key
@@ -200,13 +203,13 @@ class Operations:
         result.increment.revision = self._versions.revision_so_far
 
     def sum_of(self, increment: Increment) -> tuple[int, int]:
-        """Compute the result of an increment operation without storing it. Return the key's new
-        integer value and the key's lease id.
-        """
+        """Return the key's value after `increment`, and its lease id, without storing anything."""
         present = self._versions.get(increment.key)
-        number, lease = 0, 0
+        number = 0
+        lease = 0
         if present is not None:
-            number, lease = _integer(value_of(present)), lease_of(present)
+            number = _integer(value_of(present))
+            lease = lease_of(present)
         number += increment.by
         minimum = increment.minimum if increment.HasField("minimum") else INTEGER_MIN
         maximum = increment.maximum if increment.HasField("maximum") else INTEGER_MAX
@@ -236,8 +239,8 @@ class Operations:
     def lease_revoke(
         self, revoke: LeaseRevoke, result: Result, budget: Budget, *, whole: bool = False
     ) -> None:
-        """Revoke a lease and delete its keys. If `whole` is true, this one command must delete all
-        the keys: raise a RANGE_TOO_LARGE error if they exceed the key limit in `budget`.
+        """Revoke a lease and delete its keys. With `whole`, raise RANGE_TOO_LARGE unless `budget`
+        covers all of them.
         """
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
@@ -254,10 +257,8 @@ class Operations:
         response.revision = self._versions.revision_so_far
 
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
-        """Delete each lease listed in `expire`, with its keys, if its deadline has passed.
-
-        `budget` limits how many keys this command may delete. Leases that exceed the limit are left
-        for a later command.
+        """Delete the listed leases whose deadlines have passed, with their keys. Leases that exceed
+        `budget` are left for a later command.
         """
         keys_max = budget.keys_left
         for identity in expire.leases:
@@ -273,9 +274,10 @@ class Operations:
         result.done.SetInParent()
 
     def _end_lease(self, identity: int, count: int, budget: Budget, *, whole: bool = False) -> int:
-        """Delete as many of a lease's `count` keys as `budget` allows, and the lease with its last
-        key. Return the number. Locked keys are skipped, or with `whole` raise LOCKED before any
-        deletion.
+        """Delete as many of a lease's `count` keys as `budget` allows, and return how many.
+
+        The lease is deleted with its last key. Locked keys are skipped. With `whole`, a locked key
+        raises LOCKED before any deletion.
         """
         sweep = self._sweep
         # A few old large values can exceed the bytes of one step too.
@@ -308,18 +310,14 @@ class Operations:
     # --- Reading inside a transaction ---
 
     def check_compare(self, compare: Compare) -> None:
-        """Raise a LOCKED error if a cross-partition transaction holds a write lock on a key that
-        the condition `compare` reads.
-        """
+        """Raise LOCKED if `compare` reads a key that has a write lock."""
         # The transaction may have committed in another partition without its writes being applied
         # here yet. The stored value of a locked key may therefore be out of date.
         if self._locks.held:
             self._locks.check_read_range(compare.key, compare.range_end)
 
     def range(self, query: Range, result: Result, budget: Budget) -> None:
-        """Run the range read `query` inside a Txn command, and store the items found in `result`. A
-        read at a past revision is limited to a single key.
-        """
+        """Read a range inside a txn. A read at a past revision is limited to a single key."""
         versions = self._versions
         if query.revision:
             if query.range_end:
@@ -334,7 +332,8 @@ class Operations:
         elif self._locks.held:
             self._locks.check_read_range(query.key, query.range_end)
         page = Page(query, versions.revision_so_far, result, budget, versions.values(self._overlay))
-        key, version = query.key, None
+        key = query.key
+        version = None
         if query.revision:
             version = self._history.version_at(self._overlay, key, query.revision, versions.pending)
         elif is_single_key(key, query.range_end) and not self._sweep.pending:
@@ -378,10 +377,8 @@ def compacted(revision: int, compacted_revision: int) -> Rejection:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Count a key's previous value towards the response size limit in `budget`. Raise Rejection if
-    the response would be too large.
-
-    `version` is the encoded value with its metadata.
+    """Count a key's previous `version` towards the response size. Raise Rejection if it does not
+    fit.
     """
     if not budget.take(len(version)):
         raise Rejection(

@@ -33,7 +33,9 @@ class OverdueKeys:
 
     def expire(self, command: Submission) -> int:
         """Delete the overdue keys that `command` names, and return their number."""
-        versions, leases, deleted = self._versions, self._leases, 0
+        versions = self._versions
+        leases = self._leases
+        deleted = 0
         for key in sorted(named_keys(command, command.WhichOneof("command"))):
             identity = self._overdue_lease(key, leases.stamp)
             if identity:
@@ -70,11 +72,15 @@ class OverdueKeys:
         return awaited
 
     def _overdue_lease(self, key: bytes, log_time: int) -> int:
+        """Return the id of the private lease of `key` if its deadline has passed, or else 0."""
         version = self._versions.head(key)
-        identity = 0 if version is None else lease_of(version)
+        if version is None:
+            return 0
+        identity = lease_of(version)
         lease = self._leases.find(identity) if identity else None
-        is_overdue = lease is not None and lease.is_private and lease.deadline <= log_time
-        return identity if is_overdue else 0
+        if lease is not None and lease.is_private and lease.deadline <= log_time:
+            return identity
+        return 0
 
 
 def named_keys(request: Submission | Query | Operation, arm: str | None) -> set[bytes]:
@@ -94,11 +100,16 @@ def named_keys(request: Submission | Query | Operation, arm: str | None) -> set[
     keys: set[bytes] = set()
     operations: list[Operation] = []
     if arm == "txn":
-        keys = {one.key for one in body.compares[:] if is_single_key(one.key, one.range_end)}
+        keys = {
+            compare.key
+            for compare in body.compares[:]
+            if is_single_key(compare.key, compare.range_end)
+        }
         operations = body.success[:] + body.failure[:]
     elif arm in ("prepare", "decide", "validate"):
         # A transaction reads at a past revision, so only its validation finds an overdue key.
-        keys, operations = {read.key for read in body.part.reads[:]}, body.part.writes[:]
+        keys = {read.key for read in body.part.reads[:]}
+        operations = body.part.writes[:]
     for operation in operations:
         keys |= named_keys(operation, operation.WhichOneof("operation"))
     return keys

@@ -24,6 +24,7 @@ from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.mvcc import Versions
 
 QUEUE_PREFIX = b"\x00queue\x00"
+"""The prefix of the keys of the client library's work queues."""
 MOVED_BYTES_MAX = 1024
 """The largest value in a txn that moves a job. It has room for the job's last error."""
 
@@ -105,13 +106,14 @@ def _growing(operations: Iterable[Operation]) -> Iterator[Operation]:
 
 
 def _is_claim(growing: list[Operation]) -> bool:
-    """Return whether `growing` adds an empty leased key to a queue, and at most one lease and one
-    counter.
+    """Return whether `growing` looks like a consumer's claim of a job: an empty leased key in a
+    queue, and at most one lease and one counter.
     """
     by_kind = {operation.WhichOneof("operation"): operation for operation in growing}
     if len(by_kind) < len(growing) or "put" not in by_kind:
         return False
-    put, counter = by_kind["put"].put, by_kind.get("increment")
+    put = by_kind["put"].put
+    counter = by_kind.get("increment")
     return (
         put.lease != 0
         and not (put.value or put.ignore_value)
@@ -125,10 +127,13 @@ def _is_move(branch: Iterable[Operation], growing: list[Operation]) -> bool:
 
     Such a branch replaces each key that it deletes with at most two small ones.
     """
-    puts_left = 2 * sum(operation.delete.key.startswith(QUEUE_PREFIX) for operation in branch)
+    deleted_keys = sum(operation.delete.key.startswith(QUEUE_PREFIX) for operation in branch)
+    puts_left = 2 * deleted_keys
     for operation in growing:
-        put, increment = operation.put, operation.increment
-        if increment.key.startswith(QUEUE_PREFIX) and increment.by < 0:  # an unused delivery
+        put = operation.put
+        increment = operation.increment
+        # A consumer that returns a job unprocessed decrements the job's count of deliveries.
+        if increment.key.startswith(QUEUE_PREFIX) and increment.by < 0:
             continue
         is_small = len(put.value) <= MOVED_BYTES_MAX and not (put.sequential or put.ignore_value)
         if not (puts_left and is_small and put.key.startswith(QUEUE_PREFIX)):
@@ -167,9 +172,11 @@ class DeletePacing:
         self._step_bytes = 0 if spare_bytes is None else max(STEP_BYTES_MIN, spare_bytes // 8)
         self._cleaner.copy_bytes_max = self._step_bytes
         if spare_bytes is None:
-            self.revision, self._step_start = 0, self._versions.deletion_bytes
+            self.revision = 0
+            self._step_start = self._versions.deletion_bytes
         elif self._is_step_over():
-            self.revision, self._step_start = self._versions.revision, self._versions.deletion_bytes
+            self.revision = self._versions.revision
+            self._step_start = self._versions.deletion_bytes
         elif self._cleaner.visited_revision >= self.revision:
             self.revision = 0
 
@@ -184,7 +191,7 @@ class DeletePacing:
         return self.revision > 0 or self._is_step_over()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return an error if `submission` must wait for the next step, or cannot be one."""
+        """Return an error if `submission` must wait for the next step, or is too large for one."""
         if not self._step_bytes:
             return None
         deletes = submission.WhichOneof("command") in DELETING_COMMANDS

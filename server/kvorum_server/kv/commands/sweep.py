@@ -129,6 +129,8 @@ class Sweep:
         for _, row in self.rows(query):
             count += 1
             weight += key_weight(row)
+            # A summary hides the size of its value, which the deletion must read from the large
+            # table. Those bytes are checked separately below.
             has_summaries = has_summaries or len(row) == SUMMARY_BYTES
             if weight > budget.sweep_keys_left and count > keys_left:
                 raise too_large()
@@ -138,7 +140,11 @@ class Sweep:
         if count:
             budget.sweep_keys_left = max(0, budget.sweep_keys_left - weight)
             command = Submission()
-            command.delete_range.key, command.delete_range.range_end = delete.key, delete.range_end
+            command.delete_range.key = delete.key
+            command.delete_range.range_end = delete.range_end
+            # From feature level 7, the first step has a limit of its own, so that it does not use
+            # up the keys that the txn's other operations may read or delete. Pending commands run
+            # in order, so a range that follows one deletes nothing yet.
             if self.has_own_budget:
                 self._start(command, 0 if self.pending else keys_left, budget)
                 budget.step_keys_left = max(0, keys_left - count)
@@ -181,8 +187,8 @@ class Sweep:
 
     def covers(self, key: bytes) -> bool:
         """Return whether `key` is in a scheduled range."""
-        ranges = [one.delete_range for one in self.pending]
-        return any(is_in_range(key, one.key, one.range_end) for one in ranges)
+        deletes = [command.delete_range for command in self.pending]
+        return any(is_in_range(key, delete.key, delete.range_end) for delete in deletes)
 
     def drop_empty_ranges(self) -> None:
         """Unschedule the ranges that have no keys left, because every step must delete one."""
@@ -200,11 +206,13 @@ class Sweep:
         return current_rows(self._overlay, self._versions.space, query)
 
     def _uncovered_rows(self, query: Range, table: Table) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows of `table` in the gaps between the scheduled ranges."""
         space = self._versions.space
         start, end = table_range(space, table, query.key, query.range_end)
-        ranges = [one.delete_range for one in self.pending]
-        covered = [table_range(space, table, one.key, one.range_end) for one in ranges]
+        deletes = [command.delete_range for command in self.pending]
+        covered = [table_range(space, table, delete.key, delete.range_end) for delete in deletes]
         gaps = []
+        # The empty range at `end` closes the last gap.
         for first, last in [*sorted(covered), (end, end)]:
             if start < min(first, end):
                 gaps.append((start, min(first, end)))
@@ -222,12 +230,16 @@ class Sweep:
         return deleted
 
     def _delete_next(self, keys_max: int, bytes_left: int) -> int:
-        versions, command = self._versions, self.pending[0]
+        """Delete the next keys of the first pending command, and return how many."""
+        versions = self._versions
+        command = self.pending[0]
+        # One key more than `keys_max` is listed, to find out whether any remain.
         if command.HasField("lease_revoke"):
             keys = list(islice(self._unlocked_keys(command.lease_revoke.lease), keys_max + 1))
         else:
             keys = self._first_keys(command.delete_range, keys_max + 1)
-        deleted, bytes_max = 0, versions.superseded_bytes + bytes_left
+        deleted = 0
+        bytes_max = versions.superseded_bytes + bytes_left
         while deleted < min(len(keys), keys_max) and versions.superseded_bytes < bytes_max:
             versions.delete(keys[deleted])
             deleted += 1
@@ -238,9 +250,12 @@ class Sweep:
         return deleted
 
     def _first_keys(self, delete: DeleteRange, count_max: int) -> list[bytes]:
-        """Return the first keys of a range. If more follow, these exceed one step."""
+        """Return the first keys of a range. Unless the range ends there, the list includes at least
+        one key that does not fit into one step.
+        """
         keys: list[bytes] = []
-        size, query = 0, Range(key=delete.key, range_end=delete.range_end)
+        size = 0
+        query = Range(key=delete.key, range_end=delete.range_end)
         for row_key, row in current_rows(self._overlay, self._versions.space, query):
             keys.append(unescape(row_key[PREFIX_BYTES:]))
             if len(keys) == count_max or size >= DELETE_STEP_BYTES:

@@ -46,7 +46,7 @@ class TtlPacing:
         return self._debt_max > 0
 
     def update(self, lag_ms: int, due: int, due_max: int) -> None:
-        """Start or stop. The next expiry has `due` leases, out of a possible `due_max`."""
+        """Start or stop pacing. The next expiry has `due` leases, out of a possible `due_max`."""
         if lag_ms >= LAG_MS_MAX and due >= due_max:
             self._debt_max = due_max / EXPIRED_PER_NEW_KEY
         elif self.is_active:
@@ -55,7 +55,8 @@ class TtlPacing:
 
     def credit(self, expired: int) -> None:
         """Reduce the debts after an expiry of `expired` leases."""
-        left, debts = expired / EXPIRED_PER_NEW_KEY, self._debts
+        left = expired / EXPIRED_PER_NEW_KEY
+        debts = self._debts
         # The smallest debts come first, so that their unused shares go to the others.
         ascending = sorted([(debt, account) for account, debt in debts.items()])
         for position, (debt, account) in enumerate(ascending):
@@ -72,7 +73,8 @@ class TtlPacing:
         if not keys:
             return None
         account = (connection, keys > 1)
-        debt, debt_max = self._debts.get(account, 0.0), self._debt_max / max(1, len(self._debts))
+        debt = self._debts.get(account, 0.0)
+        debt_max = self._debt_max / max(1, len(self._debts))
         # While a cross-partition transaction waited here, its other partitions would stay locked.
         holds_locks = submission.HasField("prepare") or bool(submission.decide.participants)
         if debt >= debt_max and not holds_locks:
@@ -85,7 +87,8 @@ class TtlPacing:
         if arm in ("put", "increment"):
             write = getattr(step, arm)
             # A hot counter or a refreshed key is cached. Admission must not wait for the disk.
-            return int(write.ttl_ms != 0 and not self._versions.has_cached_lease(write.key))
+            is_new = write.ttl_ms != 0 and not self._versions.has_cached_lease(write.key)
+            return 1 if is_new else 0
         if arm == "txn":
             return max(self._total(step.txn.success[:]), self._total(step.txn.failure[:]))
         if arm in ("prepare", "decide"):
@@ -93,4 +96,7 @@ class TtlPacing:
         return 0
 
     def _total(self, operations: list[Operation]) -> int:
-        return sum([self._new_keys(one, one.WhichOneof("operation")) for one in operations])
+        total = 0
+        for operation in operations:
+            total += self._new_keys(operation, operation.WhichOneof("operation"))
+        return total

@@ -43,8 +43,7 @@ class Path:
 
 
 class TxnExecution:
-    """Executes one Txn command: evaluates its compares, then runs its success or failure operations
-    atomically.
+    """Executes one txn.
 
     All compares and operations share these limits:
 
@@ -77,10 +76,11 @@ class TxnExecution:
         self._budget = budget
 
     def run(self, txn: Txn, result: Result) -> None:
-        """Apply the compare-and-branch command `txn` atomically, and fill in `result`. If any
-        operation fails, undo all changes and raise Rejection.
+        """Run `txn` and fill in `result`. If an operation fails, undo all changes and raise
+        Rejection.
         """
         path = self._choose(txn)
+        # Below feature level 6, compares and deletes share one limit.
         if not self._budget.sweep_keys_left:
             self._budget.keys_left -= self._compared
         self._versions.begin_transaction()
@@ -101,18 +101,16 @@ class TxnExecution:
         answer.SetInParent()
         nested = iter(path.nested)
         for operation in path.branch:
-            one = answer.results.add()
+            operation_result = answer.results.add()
             if path.nested and operation.HasField("txn"):
-                self._run(next(nested), one)
+                self._run(next(nested), operation_result)
             else:
-                self._run_one(operation, one)
+                self._run_one(operation, operation_result)
         answer.revision = self._versions.revision_so_far
 
     def _run_one(self, operation: Operation, result: Result) -> None:
-        """Run one operation of a Txn command, and store its result in `result`. The operation must
-        not be a nested Txn.
-        """
-        operations, budget = self._operations, self._budget
+        operations = self._operations
+        budget = self._budget
         match operation.WhichOneof("operation"):
             case "put":
                 put = operation.put
@@ -153,7 +151,7 @@ class TxnExecution:
                 raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        """Raise Rejection if an earlier operation of this Txn command has already changed `key`."""
+        """Raise Rejection if an earlier operation of this txn has changed `key`."""
         # Duplicate writes to keys that the command names are rejected before it enters the log. A
         # check is needed here only after an operation whose keys were unknown then: a lease
         # revocation, or a sequential put (which appends the revision to its key).
@@ -163,8 +161,8 @@ class TxnExecution:
     # --- Branch selection ---
 
     def _choose(self, txn: Txn) -> Path:
-        """Return which branch (success or failure) `txn` takes, and likewise for each txn nested in
-        that branch. All compares are evaluated before any write runs.
+        """Return the branches that `txn` and its nested txns take. All compares are evaluated
+        before any write runs.
         """
         succeeded = all(self._holds(compare) for compare in txn.compares[:])
         branch = txn.success[:] if succeeded else txn.failure[:]
@@ -187,7 +185,8 @@ class TxnExecution:
                 self._versions.get(compare.key) if values else self._versions.head(compare.key)
             )
             return holds_for(compare, target, version)
-        empty, budget = True, self._budget
+        empty = True
+        budget = self._budget
         for _, found in self._versions.scan(compare.key, compare.range_end, values=values):
             self._compared += 1
             self._compared_weight += key_weight(found)
@@ -205,7 +204,9 @@ class TxnExecution:
 
 def target_of(compare: Compare) -> str:
     """Return the name of the field that `compare` tests, or "" if `compare` is malformed."""
-    return (compare.WhichOneof("target") or "") if compare.relation in _INTEGER_RELATIONS else ""
+    if compare.relation not in _INTEGER_RELATIONS:
+        return ""
+    return compare.WhichOneof("target") or ""
 
 
 def holds_for(compare: Compare, target: str, version: bytes | None) -> bool:

@@ -1,7 +1,6 @@
 """Leases: keys that are deleted unless a client keeps renewing them.
 
-Leases are timed by the timestamps that the leader puts in Raft log entries. A lease's deadline is
-``ttl_ms`` after the entry that granted or last renewed it.
+A lease's deadline is in log time: ``ttl_ms`` after the entry that granted or last renewed it.
 
 Expiry goes through the log. At every tick, the leader gets the ids of the expired leases from
 ``LeaseTable.due`` and proposes a command to expire them. A replica that applies this command
@@ -44,14 +43,11 @@ HEAP_POPS_MAX = 4096
 """The maximum number of deadline heap entries that one search for expired leases examines."""
 
 HEAP_SLACK = 64
-"""A margin, in entries, that keeps a small heap of lease deadlines from being rebuilt too often.
-
-The heap is rebuilt when it has more than ``2 * number of leases + HEAP_SLACK`` entries.
-"""
+"""The extra entries that the deadline heap may have, so that a small heap is rarely rebuilt."""
 
 
 TIMESTAMP_INTERVAL_MS = 3000
-"""How often an idle Raft group with leases appends a log entry that records the time.
+"""How often an idle group with leases appends a log entry that records the time.
 
 After all nodes restart, the clock for leases resumes from the timestamp of the last entry. The time
 that had passed since that entry is not counted, so leases expire later. This interval limits that
@@ -61,16 +57,13 @@ extra delay.
 IDLE_TIMESTAMP_INTERVAL_MS = 60_000
 """The same interval for a partition that has been written to, but has no leases.
 
-Undo compares the log time with the deadlines of deleted keys, and an archive takes a log time that
-went back for a sign of a disk snapshot.
+Undo compares the log time with the deadlines of deleted keys. An archive treats a log time that has
+decreased as evidence that the cluster was restored from a disk snapshot.
 """
 
 
 def timestamp_command() -> Submission:
-    """Return a no-op command, which the leader proposes to record the current time in the Raft log.
-
-    After a restart, the clock for lease expiry resumes from the last time recorded in the log.
-    """
+    """Return a no-op command, which the leader proposes to record the log time."""
     # An empty keep-alive serves as the no-op, because older releases can apply it too.
     return Submission(lease_keep_alive=LeaseKeepAlive())
 
@@ -80,22 +73,20 @@ TIMESTAMP_PAYLOAD = CommandBatch(submissions=[timestamp_command()]).SerializeToS
 
 
 def id_offset_of(group: int, level: int) -> int:
-    """Return the offset that the partition `group` adds to the lease ids that it generates, so that
-    different partitions generate different ids. Return 0 if the cluster's format version `level`
-    predates these offsets.
-    """
+    """Return the offset that keeps the generated lease ids of different partitions distinct."""
     # A client sends a revocation to all partitions, so two unrelated leases with the same id would
     # both be revoked. The offset is small enough for ids to stay below 2**53, which JSON parsers
     # represent exactly.
-    return (group - 1) % 1024 << ID_OFFSET_BITS if level >= DISTINCT_IDS_LEVEL else 0
+    if level < DISTINCT_IDS_LEVEL:
+        return 0
+    return ((group - 1) % 1024) << ID_OFFSET_BITS
 
 
 class LeaseTable:
-    """All leases of one Raft group, and the keys attached to them.
+    """All leases of one group, and the keys attached to them.
 
-    The caller must call ``begin_entry`` before it applies a Raft log entry, and ``finish_entry``
-    afterwards. It must call ``move`` whenever a put or delete attaches a key to a lease or detaches
-    a key from one.
+    Call ``begin_entry`` and ``finish_entry`` around each entry, and ``move`` whenever a put or
+    delete changes the lease of a key.
 
     The attached keys are listed only in the storage engine; memory holds their count. From
     feature level 7, new private leases are not in memory at all (see ``TtlIndex``).
@@ -156,19 +147,11 @@ class LeaseTable:
         self.enforces_ttls = False
         """Whether the current entry has ``OVERDUE_KEYS_LEVEL``."""
         self.stamp = 0
-        """The timestamp (ms) that the leader gave the Raft log entry being applied."""
+        """The log time of the entry being applied."""
         self.user = 0
-        """The id of the user whose command is being applied.
-
-        It is 0 if the command has no user, for example because auth is disabled. Such a command may
-        access every lease.
-        """
+        """The user of the command being applied. Without one (0), every lease is accessible."""
         self.user_leases_max = 0
-        """The maximum number of leases for the user who sent the command being applied; 0 = no
-        limit.
-
-        The limit is copied from that command.
-        """
+        """That user's limit on leases, from the command; 0 = no limit."""
         self.stalled_until = 0
         """On the leader: the last log time at which a sweep delayed the following entries."""
         self._postponed: dict[int, int] = {}
@@ -197,7 +180,8 @@ class LeaseTable:
 
     def set_limits(self, config: Config) -> None:
         """Switch to raised limits."""
-        self._leases_max, self._keys_max = config.leases_max, config.lease_keys_max
+        self._leases_max = config.leases_max
+        self._keys_max = config.lease_keys_max
         self.due_max = min(config.range_keys_max, STEP_KEYS_MAX)
 
     def __len__(self) -> int:
@@ -246,25 +230,16 @@ class LeaseTable:
         return keys + self._ttls.counts.get(user, 0)
 
     def find_own(self, identity: int) -> LeaseState | None:
-        """Return the lease with the id `identity`. Return None if it does not exist, or if its
-        owner is not the user who sent the current command.
-
-        Leases of other users are hidden because lease ids can be guessed.
-        """
+        """Like ``find``, but hide the leases of other users, because lease ids can be guessed."""
         lease = self.find(identity)
-        is_foreign = lease is not None and lease.owner and self.user not in (0, lease.owner)
-        return None if is_foreign else lease
+        if lease is not None and lease.owner and self.user not in (0, lease.owner):
+            return None
+        return lease
 
     # --- Entries and transactions ---
 
     def begin_entry(self, index: int, stamp: int, id_offset: int = 0) -> None:
-        """Prepare this table of leases for the changes of one Raft log entry. Call ``finish_entry``
-        after making them.
-
-        `index` is the entry's log index, and `stamp` is its timestamp in milliseconds. If the entry
-        creates a lease without specifying an id, the id is computed from `index` plus `id_offset`.
-        The offset depends on the partition, so that partitions do not generate the same ids.
-        """
+        """Start an entry. The lease ids that it generates derive from `index` and `id_offset`."""
         assert not self._changed, "the previous entry is not finished"
         self.stamp = stamp
         self._next_identity = id_offset + (index << POSITION_BITS)
@@ -284,9 +259,7 @@ class LeaseTable:
         self._ttls.store()
 
     def begin_transaction(self) -> None:
-        """Start saving undo information, so that ``roll_back`` can revert the following changes to
-        leases. Call ``end_transaction`` to keep the changes instead.
-        """
+        """Start recording changes, until ``end_transaction`` or ``roll_back``."""
         assert self._undo is None, "a transaction is already open"
         self._undo = {}
 
@@ -298,7 +271,8 @@ class LeaseTable:
     def roll_back(self) -> None:
         """Undo all changes since ``begin_transaction``."""
         assert self._undo is not None, "no transaction is open"
-        leases, keys = self._undo, self._undo_keys
+        leases = self._undo
+        keys = self._undo_keys
         self.end_transaction()
         for identity, lease in leases.items():
             self._set(identity, lease)
@@ -360,9 +334,10 @@ class LeaseTable:
         """Start (`change` is 1) or stop (-1) counting a prepared `put` against the limits."""
         if put.lease or put.ttl_ms:
             counts = self._reserved_keys if put.lease else self._reserved_ttls
-            name = put.lease or owner
-            if count := counts.pop(name, 0) + change:
-                counts[name] = count
+            lease_or_owner = put.lease or owner
+            count = counts.pop(lease_or_owner, 0) + change
+            if count:
+                counts[lease_or_owner] = count
 
     def _is_taken(self, identity: int) -> bool:
         # A prepared put must not find a new lease with the id of one that has ended.
@@ -388,7 +363,8 @@ class LeaseTable:
         ttl_ms, _, _, is_private, keys, owner, is_indexed = lease
         if is_private and self.enforces_ttls and lease.deadline <= self.stamp:
             return 0
-        deadline, owner = self.stamp + ttl_ms, owner or self.user
+        deadline = self.stamp + ttl_ms
+        owner = owner or self.user
         if is_private and self.records_expiry:
             self._overlay.put(self._renewed_key, STAMP.pack(self.stamp))
         self._set(
@@ -397,8 +373,7 @@ class LeaseTable:
         return ttl_ms
 
     def end(self, identity: int) -> None:
-        """Mark the lease with the id `identity` as expired or revoked. It can then no longer be
-        renewed or get new keys.
+        """Mark a lease as ending, so that it cannot be renewed or get new keys.
 
         A lease without keys is deleted immediately. Otherwise the caller must delete the keys, and
         the lease is deleted with the last one.
@@ -411,11 +386,7 @@ class LeaseTable:
         self._store_or_delete(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Raise Rejection if a key cannot be attached to the lease with the id `identity`, for
-        example because the lease has expired or has too many keys.
-
-        `present_lease` is the id of the lease that the key has now, or 0.
-        """
+        """Raise Rejection if a key cannot move from `present_lease` (0 for none) to `identity`."""
         lease = self.find_own(identity)
         if lease is None:
             raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} does not exist")
@@ -479,9 +450,7 @@ class LeaseTable:
         return self._indexed_keys[identity]
 
     def iter_keys(self, identity: int, first: bytes = b"") -> Iterator[bytes]:
-        """Yield the keys attached to the lease with the id `identity`, starting at the key `first`.
-        Leases must not be modified during the iteration.
-        """
+        """Yield a lease's keys from `first` on. Leases must not change during the iteration."""
         prefix = self._key_prefix + LEASE_ID.pack(identity)
         end = self._key_prefix + LEASE_ID.pack(identity + 1)
         for key, _ in self._overlay.scan(prefix + (escape(first) if first else b""), end):
@@ -504,9 +473,7 @@ class LeaseTable:
     # --- Expiry ---
 
     def due(self, log_time: int) -> list[int]:
-        """Return the ids of the leases that have expired or are being revoked. `log_time` is the
-        current time on the group's clock (ms). The list is limited to the number that one expiry
-        command may delete.
+        """Return up to ``due_max`` leases that have expired or are being revoked.
 
         Later calls return them again, because the proposal to delete them may be lost.
         """
@@ -528,7 +495,8 @@ class LeaseTable:
             heappush(heap, (deadline, identity))
         earliest = min(found.values()) if found else log_time
         self.lag_ms = max(log_time - earliest, self._ttls.lag_ms(log_time))
-        # Locks come first, so that a backlog of expired keys does not delay a successor.
+        # Granted leases come first, so that a backlog of keys with a TTL does not delay the next
+        # holder of a lock.
         return list(found) + self._ttls.due(log_time, self.due_max - len(found))
 
     def may_have_overdue_keys(self, log_time: int) -> bool:
@@ -543,11 +511,7 @@ class LeaseTable:
     # --- Internals ---
 
     def _store_or_delete(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease` under the id `identity`. Delete the lease instead if it has no keys left
-        and is expired, revoked, or was created for a single key's TTL.
-        """
-        # An expired or revoked lease is stored only until all its keys are deleted. A private lease
-        # serves the single key of a put with a TTL. Neither kind accepts new keys.
+        """Store `lease`, or delete it if it has no keys and cannot get any."""
         should_delete = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if should_delete else lease)
 
@@ -564,13 +528,17 @@ class LeaseTable:
         if either is not None and either.is_indexed:
             self._ttls.replace(identity, before, lease)
             return
-        self._private += lease is not None and lease.is_private
-        self._private -= before is not None and before.is_private
+        if lease is not None and lease.is_private:
+            self._private += 1
+        if before is not None and before.is_private:
+            self._private -= 1
         self._changed.add(identity)
         self.owners.move(
             identity, 0 if before is None else before.owner, 0 if lease is None else lease.owner
         )
-        was_postponed = (lease is None or lease.is_ending) and self._postponed.pop(identity, 0) > 0
+        was_postponed = False
+        if lease is None or lease.is_ending:
+            was_postponed = self._postponed.pop(identity, 0) > 0
         if lease is None:
             self._leases.pop(identity, None)
         else:
@@ -585,9 +553,7 @@ class LeaseTable:
             self._rebuild_heap()
 
     def _put_key(self, row_key: bytes, row: bytes | None) -> None:
-        """Store `row` under `row_key` to record that a key is attached to a lease. If `row` is
-        None, delete that record instead.
-        """
+        """Write the row that attaches a key to a lease, or delete it if `row` is None."""
         if self._undo is not None:
             self._undo_keys.append((row_key, b"" if row is None else None))
         if row is None:
@@ -596,9 +562,6 @@ class LeaseTable:
             self._overlay.put(row_key, row)
 
     def _rebuild_heap(self) -> None:
-        """Rebuild the heap that orders leases by expiry time. Afterwards it has exactly one entry
-        for each existing lease.
-        """
         self._heap = [(lease.deadline, identity) for identity, lease in self._leases.items()]
         heapify(self._heap)
 
@@ -626,9 +589,7 @@ class LeaseTable:
         return leases
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the leases in memory differ from those in storage, or if the heap
-        that orders them by expiry time is inconsistent.
-        """
+        """Raise AssertionError if the leases or their heap contradict the rows."""
         assert not self._changed, "an entry is in progress"
         assert self._leases == self._load(), "the leases differ from the rows"
         self._ttls.check_invariants()

@@ -4,8 +4,7 @@ from collections.abc import Iterable, Iterator
 
 
 class Owners:
-    """An index from each user's id to the ids of the sessions or leases that the user owns. Those
-    without an owner (user 0) are not indexed.
+    """The ids of each user's sessions or leases. Those without an owner (user 0) are omitted.
 
     >>> owners = Owners()
     >>> owners.move(7, 0, 1); owners.move(8, 0, 1); owners.move(8, 1, 2)
@@ -19,9 +18,7 @@ class Owners:
         self.by_user: dict[int, set[int]] = {}
 
     def move(self, identity: int, source: int, target: int) -> None:
-        """Change the owner of the session or lease with the id `identity` from user `source` to
-        user `target`.
-        """
+        """Change the owner of `identity` from the user `source` to the user `target`."""
         if source == target:
             return
         if source:
@@ -33,13 +30,11 @@ class Owners:
             self.by_user.setdefault(target, set()).add(identity)
 
     def count(self, user: int) -> int:
-        """Return the number of sessions or leases in this index that belong to `user`."""
+        """Return the number of ids that `user` owns."""
         return len(self.by_user.get(user, ()))
 
     def owned_by(self, users: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """Yield (user id, session or lease id) for each session or lease that one of
-        `users` owns.
-        """
+        """Yield (user, id) for each id that one of `users` owns."""
         for user in users:
             for identity in self.by_user.get(user, ()):
                 yield user, identity

@@ -60,10 +60,12 @@ class RenewalForecast:
             self._note_changes(operation)
 
     def _may_be_granted(self, identity: int) -> bool:
+        """Return whether an unapplied entry may create a lease with this id."""
+        if identity in self._may_start:
+            return True
+        # Generated ids follow the log index. The modulo removes the partition's offset.
         distance = (identity - self._first_generated) % (1 << ID_OFFSET_BITS)
-        return identity in self._may_start or (
-            0 in self._may_start and distance < GENERATED_IDS_MAX
-        )
+        return 0 in self._may_start and distance < GENERATED_IDS_MAX
 
     def _renew(self, identity: int, stamp: int, user: int) -> int:
         """Return the TTL that the renewal will report, or UNKNOWN."""

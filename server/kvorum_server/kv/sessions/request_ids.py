@@ -1,13 +1,12 @@
 """Request ids: exactly-once execution without a session.
 
 Sessions suit long-lived clients. A client that sends a single request, in any language and through
-any node, attaches a ``RequestId`` instead. The Raft group stores the id with the result, including
+any node, attaches a ``RequestId`` instead. The group stores the id with the result, including
 errors. Only LOCKED is not stored, because the client should retry it.
 
-Time, as given by the timestamps of Raft log entries, is divided into periods of
-``request_id_retention_ms``. An id is looked up in the current and the previous period, so it is
-retained for between one and two periods. Applying a log entry also deletes a bounded number of
-expired ids.
+Log time is divided into periods of ``request_id_retention_ms``. An id is looked up in the current
+and the previous period, so it is retained for between one and two periods. Applying a log entry
+also deletes a bounded number of expired ids.
 
 The ids and results are in the storage engine. Only their total size is kept in memory.
 """
@@ -27,10 +26,7 @@ COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 """The commands that may have a request id."""
 
 EXPIRY_ROWS = 1024
-"""The maximum number of expired request ids that are deleted when one Raft log entry is applied.
-
-This is enough to keep up, because one log entry cannot add more request ids than this.
-"""
+"""The expired ids that one entry deletes. This keeps up, because an entry cannot add more."""
 
 REUSED = encoded_error(
     ErrorCode.REQUEST_ID_REUSED,
@@ -45,12 +41,7 @@ FULL = encoded_error(
 
 
 def check_request(submission: Submission, arm: str | None) -> None:
-    """Validate the request id of the client command `submission`. A request id lets the server
-    recognize a retry. Call this only for a command that has one.
-
-    Raise Rejection if the id is malformed, if the command also belongs to a session, or if the
-    command type `arm` does not support request ids.
-    """
+    """Raise Rejection if the request id of `submission` is malformed or not allowed there."""
     request = submission.request
     if submission.session:
         raise Rejection(
@@ -79,30 +70,24 @@ def check_request(submission: Submission, arm: str | None) -> None:
 
 
 def _name(request: RequestId, user: int) -> bytes:
-    """Return the key under which the result of `request` is cached for retries.
+    """Return the name of a request's row. Different users may send the same request id.
 
-    The key combines the request id with `user`, the sender's user id. If `user` is 0 (no user), the
-    key is the request id alone.
-
-    A key with a user id is longer than any request id. A client therefore cannot craft a request id
-    that matches another user's key.
+    A name with a user is longer than any request id, so a client cannot craft an id that matches
+    another user's row.
     """
-    # Different users may send the same request id, so each user's result needs its own key.
     return _id_prefix(request) + encoded_owner(user) if user else request.id
 
 
 def _id_prefix(request: RequestId) -> bytes:
-    """Return the request id `request` in a fixed-length encoding, for use as a prefix of storage
-    keys.
-    """
+    """Return the request id in a fixed-length encoding."""
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
 class RequestIds:
-    """Caches the results of recent requests by request id, so that a retry is not applied twice.
+    """The results of recent requests, by request id.
 
-    Call ``begin_entry`` before applying a Raft log entry, and ``finish_entry`` afterwards. In
-    between, ``find`` looks up a request's result, and ``keep`` stores a new result.
+    Call ``begin_entry`` and ``finish_entry`` around each entry, and ``find`` and ``keep`` around
+    each command.
     """
 
     __slots__ = (
@@ -126,9 +111,7 @@ class RequestIds:
         self._retention_ms = config.request_id_retention_ms
         self._bytes_max = config.request_ids_bytes_max
         self._first = self._row_key(0, b"")
-        """The storage key at which the next search for expired request ids starts. All request ids
-        before it have already been deleted.
-        """
+        """All rows before this key are deleted, so the next search for expired ids starts here."""
         self._period = self._base_period = self._base_stamp = 0
         row = overlay.get(self._prefix)
         self._bytes: int = 0 if row is None else REQUEST_BYTES.unpack(row)[0]
@@ -143,12 +126,11 @@ class RequestIds:
         """Switch to raised limits. The current period keeps its number and becomes longer."""
         self._retention_ms = config.request_id_retention_ms
         self._bytes_max = config.request_ids_bytes_max
-        self._base_period, self._base_stamp = stored.request_period, stored.request_period_start
+        self._base_period = stored.request_period
+        self._base_stamp = stored.request_period_start
 
     def begin_entry(self, stamp: int) -> None:
-        """Delete expired results from the cache that deduplicates retried requests. Call this
-        before applying a Raft log entry, with the entry's timestamp as `stamp`.
-        """
+        """Start an entry, and delete a limited number of expired ids."""
         self._period = self._base_period + (stamp - self._base_stamp) // self._retention_ms
         before = self._row_key(max(0, self._period - 1), b"")
         if not self._bytes or self._first >= before:
@@ -165,18 +147,15 @@ class RequestIds:
         self._first = before
 
     def find(self, request: RequestId, user: int = 0) -> bytes | None:
-        """Return the stored result if the command with the request id `request` has already run, or
-        None if it must run now. Return an encoded error if the id was used for a different command,
-        or if there is no space to store another result.
+        """Return the stored result of `request`, or an encoded error if its id was used for a
+        different command or the table is full.
 
         After None, the caller applies the command and passes its result to ``keep``.
-
-        `user` is the sender's user id, or 0 if auth is disabled. Different users can use the same
-        request id independently.
         """
         # Also look for a result stored without a user, because auth may have been enabled since the
         # first attempt.
-        for name in (_name(request, user), request.id) if user else (request.id,):
+        names = (_name(request, user), request.id) if user else (request.id,)
+        for name in names:
             for period in (self._period, self._period - 1):
                 row = self._overlay.get(self._row_key(period, name)) if period >= 0 else None
                 if row is not None:
@@ -188,9 +167,6 @@ class RequestIds:
         return FULL if self._bytes >= self._bytes_max else None
 
     def _result_of_any_user(self, request: RequestId) -> bytes | None:
-        """Return the result that was stored for an earlier attempt of `request`, whichever user
-        sent that attempt. Return None if there is no such result.
-        """
         id_prefix = _id_prefix(request)
         after = id_prefix[:-1] + bytes([id_prefix[-1] + 1])
         for period in range(max(0, self._period - 1), self._period + 1):
@@ -212,9 +188,7 @@ class RequestIds:
         self._bytes += self._size(key, row)
 
     def finish_entry(self) -> None:
-        """Call this after applying a log entry. It saves the total size of this cache of command
-        results to storage, if that size has changed.
-        """
+        """Store the total size if the entry has changed it."""
         if self._bytes != self._written:
             self._overlay.put(self._prefix, REQUEST_BYTES.pack(self._bytes))
             self._written = self._bytes
@@ -226,9 +200,7 @@ class RequestIds:
         return len(key) - len(self._prefix) + len(row)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the tracked size of the cached results differs from their size in
-        storage.
-        """
+        """Raise AssertionError if the total size differs from that of the rows."""
         rows = self._overlay.scan(self._row_key(0, b""), self._end)
         assert self._bytes == sum(self._size(key, row) for key, row in rows), (
             "the total size is wrong"

@@ -75,9 +75,7 @@ NO_POSITION: Final = encoded_error(
 
 
 class Session:
-    """One client's session in one group. It caches the results of the client's commands by sequence
-    number, so that a retry is not applied twice.
-    """
+    """One client's unacknowledged results in one group, by sequence number."""
 
     __slots__ = (
         "acknowledged_below",
@@ -94,9 +92,8 @@ class Session:
     def __init__(self, identity: int, owner: int) -> None:
         self.identity = identity
         self.owner = owner
-        """The id of the user that owns the session, or 0 if the session has no owner.
-
-        A session without an owner becomes the property of the next authenticated user who uses it.
+        """The owning user, or 0. The next authenticated user of an unowned session becomes its
+        owner.
         """
         self.last_index = 0
         self.last_stamp = 0
@@ -108,31 +105,28 @@ class Session:
         first.
         """
         self.fresh: list[int] = []
-        """The sequence numbers of this session's newly cached results, which are not yet written to
-        storage.
-        """
+        """The sequence numbers of the results that are not yet in a row."""
 
     def acknowledge(self, below: int) -> None:
-        """Drop the cached results that the client has acknowledged: those of the commands with
-        sequence numbers less than `below`.
-        """
+        """Drop the results with sequence numbers less than `below`."""
         if below <= self.acknowledged_below:
             return
         results = self.results
+        # Iterate over the acknowledged numbers or over the results, whichever are fewer.
         if below - self.acknowledged_below <= len(results):
             for sequence in range(self.acknowledged_below, below):
                 result = results.pop(sequence, None)
                 if result is not None:
                     self.result_bytes -= len(result)
         else:
-            self.results = {n: result for n, result in results.items() if n >= below}
+            self.results = {
+                sequence: result for sequence, result in results.items() if sequence >= below
+            }
             self.result_bytes = sum(map(len, self.results.values()))
         self.acknowledged_below = below
 
     def keep(self, sequence: int, result: bytes) -> None:
-        """Cache `result` for the command with the sequence number `sequence`, so that a retry of
-        the command gets the same result.
-        """
+        """Store `result` for the retries of `sequence`."""
         assert sequence >= self.acknowledged_below, "the sequence is already acknowledged"
         assert sequence not in self.results, "the sequence already has a result"
         self.results[sequence] = result
@@ -176,9 +170,7 @@ class SessionTable:
         self._index = 0
         self._stamp = 0
         self.user = 0
-        """The id of the user whose command is being applied. It is 0 if the command has no user,
-        for example because auth is disabled.
-        """
+        """The user of the command being applied, or 0."""
         self._touched: dict[int, Session] = {}
         self._sessions: OrderedDict[int, Session] = self._load()
         self.owners = _owners_of(self._sessions)
@@ -188,8 +180,10 @@ class SessionTable:
 
     def set_limits(self, config: Config, stored: StoredLimits) -> None:
         """Switch to raised limits."""
-        self._idle_ms, self._window = config.session_idle_ms, config.session_window
-        self._bytes_max, self._sessions_max = config.session_bytes_max, config.sessions_max
+        self._idle_ms = config.session_idle_ms
+        self._window = config.session_window
+        self._bytes_max = config.session_bytes_max
+        self._sessions_max = config.sessions_max
         self._expired_before = stored.sessions_expired_before
 
     # --- One entry ---
@@ -280,9 +274,7 @@ class SessionTable:
             self._remove(session)
 
     def finish_entry(self) -> None:
-        """Write the client sessions that the current Raft log entry used to storage, including
-        their newly cached results. Call this after applying the entry.
-        """
+        """Write a row for each session that the entry has used."""
         for identity in sorted(self._touched):
             session = self._touched[identity]
             self._write(session)
@@ -290,8 +282,6 @@ class SessionTable:
         self._touched = {}
 
     def _may_use(self, session: Session) -> bool:
-        # A user may not use a session that another user owns. A command without a user may use any
-        # session.
         return self.user == 0 or session.owner in (0, self.user)
 
     def _is_expired(self, session: Session) -> bool:
@@ -310,11 +300,11 @@ class SessionTable:
             result = results[sequence]
             parts += (SESSION_RESULT.pack(sequence, len(result)), result)
         parts.append(encoded_owner(session.owner))
-        rows, below = session.rows, session.acknowledged_below
+        rows = session.rows
+        below = session.acknowledged_below
         # Delete acknowledged rows only from the two ends of the list, so that each deletion takes
         # constant time. An acknowledged row in the middle stays until it reaches an end. A session
-        # still has at most 2 * `session_window` rows, where `session_window` is the limit on its
-        # unacknowledged commands.
+        # still has at most 2 * `session_window` rows.
         while rows and rows[0][1] < below:
             self._overlay.delete(self._row_key(session.identity, rows.popleft()[0]))
         while rows and rows[-1][1] < below:
@@ -362,9 +352,7 @@ class SessionTable:
         return OrderedDict((session.identity, session) for session in ordered)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the sessions in memory, or their order, differ from those in
-        storage.
-        """
+        """Raise AssertionError if the sessions or their order differ from the rows."""
         assert not self._touched, "an entry is in progress"
         loaded = self._load()
         assert list(loaded) == list(self._sessions), "sessions must be ordered by last use"
@@ -392,9 +380,7 @@ def _owners_of(sessions: Mapping[int, Session]) -> Owners:
 
 
 def _results(row: bytes) -> tuple[list[tuple[int, bytes]], int]:
-    """Parse `row`, a stored record of a client session. Return its cached results as (sequence
-    number, encoded result) pairs, and the byte offset at which they end.
-    """
+    """Return the (sequence, result) pairs of a session row, and the offset at which they end."""
     results = []
     _, _, count = SESSION_ROW.unpack_from(row)
     offset = SESSION_ROW.size

@@ -34,7 +34,8 @@ class TtlIndex:
     )
 
     def __init__(self, space: int, overlay: Overlay) -> None:
-        self._space, self._overlay = space, overlay
+        self._space = space
+        self._overlay = overlay
         self._prefix = table_prefix(space, Table.TTL)
         self._deadline_prefix = table_prefix(space, Table.TTL_DEADLINE)
         self._owner_prefix = table_prefix(space, Table.TTL_OWNER)
@@ -80,7 +81,8 @@ class TtlIndex:
 
     def _count(self, owner: int, change: int) -> None:
         self.total += change
-        if count := self.counts.pop(owner, 0) + change:
+        count = self.counts.pop(owner, 0) + change
+        if count:
             self.counts[owner] = count
 
     def store(self) -> None:
@@ -104,7 +106,8 @@ class TtlIndex:
                 overlay.put(self._prefix + LEASE_ID.pack(identity), lease_row(lease))
                 keys = self.index_keys(identity, lease)
                 if keys[0] <= self._first:
-                    self._first, self._first_exists = keys[0], True
+                    self._first = keys[0]
+                    self._first_exists = True
                 for key in keys:
                     overlay.put(key, b"")
         for owner in owners:
@@ -129,7 +132,8 @@ class TtlIndex:
         if not self.total or not count_max or end <= self._first:
             return []
         keys = [key for key, _ in islice(self._overlay.scan(self._first, end), count_max)]
-        self._first, self._first_exists = keys[0] if keys else end, bool(keys)
+        self._first = keys[0] if keys else end
+        self._first_exists = bool(keys)
         return [_second(key) for key in keys]
 
     def has_due(self, log_time: int) -> bool:
@@ -137,6 +141,7 @@ class TtlIndex:
         if not self.total:
             return False
         end = self._deadline_prefix + TTL_INDEX.pack(log_time + 1, 0)
+        # `_first` is only a lower bound. This search moves it to a row, or beyond `end`.
         if self._first < end and not self._first_exists:
             self.due(log_time + LOOKAHEAD_MS, 1)
         return self._first < end
@@ -183,5 +188,6 @@ class TtlIndex:
 
 
 def _second(key: bytes) -> int:
+    """Return the second field of an index key: a lease id or, in a count's key, the owner."""
     number: int = TTL_INDEX.unpack_from(key, PREFIX_BYTES)[1]
     return number

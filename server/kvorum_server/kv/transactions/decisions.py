@@ -29,31 +29,21 @@ from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import GroupId
 
 FORGET_STEP_MS = 1000
-"""The extra time (ms) that the leader may wait before it deletes expired transaction outcomes.
-
-The delay lets one command delete many outcomes.
-"""
+"""The extra time that the leader may wait, so that one command deletes many outcomes."""
 
 
 class Decision(NamedTuple):
-    """The outcome of a transaction. ``since`` is the timestamp (ms) of the Raft log entry that
-    decided the outcome.
-    """
+    """The outcome of a transaction. ``since`` is the log time of the decision."""
 
     identity: TransactionId
     outcome: TransactionOutcome
     since: int
     participants: tuple[GroupId, ...]
-    """The Raft groups in the transaction that have not yet confirmed that they applied the outcome.
-    """
+    """The groups that have not yet confirmed that they applied the outcome."""
 
 
 class Decisions:
-    """A persistent table of transaction outcomes (commit or abort).
-
-    For each transaction, one Raft group decides the outcome and records it in this table. The
-    record also lists the other groups that have not yet confirmed that they applied the outcome.
-    """
+    """The outcome records of one group."""
 
     __slots__ = ("_end", "_oldest_completed", "_overlay", "_prefix", "retention_ms", "unsettled")
 
@@ -63,14 +53,10 @@ class Decisions:
         self._prefix = table_prefix(space, Table.DECIDED)
         self._end = table_end(space, Table.DECIDED)
         self.unsettled = self._load()
-        """The commit and abort decisions that some participating Raft group has not applied yet,
-        keyed by the transaction's unique id.
-        """
+        """The records with unfinished participants, by transaction id."""
         self._oldest_completed = 0
-        """A lower bound on the commit deadlines (ms) of the completed transactions in this table.
-
-        The leader uses the bound to skip the search for expired records when none can have expired.
-        The value differs between replicas.
+        """A lower bound on the ``not_after`` of the completed records, which saves the leader
+        searches for expired ones. It differs between replicas.
         """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
@@ -85,9 +71,7 @@ class Decisions:
         since: int,
         participants: tuple[GroupId, ...],
     ) -> None:
-        """Store the outcome of a transaction. `participants` are the Raft groups that have not yet
-        confirmed that they applied it.
-        """
+        """Store an outcome with its unfinished `participants`."""
         row = DECIDED_ROW.pack(outcome, since, identity.primary)
         row += b"".join(map(PARTICIPANT.pack, participants))
         self._overlay.put(self._key(identity), row)
@@ -98,10 +82,7 @@ class Decisions:
             self._oldest_completed = min(self._oldest_completed, identity.not_after)
 
     def settle(self, settle: Settle) -> None:
-        """Record which participating Raft groups have applied a transaction's commit or abort, so
-        that they are not notified again. The command `settle` names the transaction and those
-        groups.
-        """
+        """Mark the participants in `settle` as finished, so that they are not notified again."""
         decision = self.unsettled.get(settle.transaction.number)
         if decision is not None:
             identity, outcome, since, participants = decision
@@ -109,11 +90,7 @@ class Decisions:
             self.record(identity, outcome, since, left)
 
     def deferred_requests(self, in_flight: Container[bytes]) -> Iterator[DeferredRequest]:
-        """Yield requests that notify other Raft groups of committed or aborted transactions. There
-        is one request for each transaction and each group that has not yet confirmed the outcome.
-
-        Requests that are already in flight are skipped. `in_flight` contains their ids.
-        """
+        """Yield a ``Finish`` request for each unfinished participant, unless it is `in_flight`."""
         for number, decision in self.unsettled.items():
             for participant in decision.participants:
                 name = number + PARTICIPANT.pack(participant)
@@ -136,11 +113,7 @@ class Decisions:
         return Forget(before=before) if before > self._oldest_completed else None
 
     def forget(self, forget: Forget, stamp: int, budget: Budget, level: int) -> None:
-        """Delete the stored outcomes of completed transactions whose retention period has expired.
-        `stamp` is the current time on the group's clock (ms).
-
-        `budget` limits the number of records.
-        """
+        """Delete as many expired, completed records as `budget` allows."""
         before = max(0, min(forget.before, stamp - self.retention_ms))
         old = []
         for key, row in self._overlay.scan(self._prefix, self._prefix + _first_key(before)):

@@ -26,9 +26,7 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether any range in ``self.ranges`` contains a key from `other`. For a range in
-        `other`, only its start key is checked.
-        """
+        """Return whether a range of this set contains a key or the start of a range of `other`."""
         return any(
             any(is_in_range(key, start, end) for key in other.keys)
             or any(is_in_range(first, start, end) for first, _ in other.ranges)
@@ -37,9 +35,7 @@ class KeySet(NamedTuple):
 
 
 def key_set(spans: Iterable[Span]) -> KeySet:
-    """Build a KeySet from the (key, range end) pairs in `spans`. A pair with an empty range end
-    stands for a single key.
-    """
+    """Return the keys of `spans`."""
     unique = frozenset(spans)
     keys = frozenset(key for key, end in unique if not end)
     return KeySet(keys, frozenset(span for span in unique if span[1]))
@@ -86,21 +82,15 @@ def footprint_of_part(part: TransactionPart) -> Footprint:
 
 
 def _is_point_write(write: Operation) -> bool:
-    """Return whether `write` is a put, delete or increment of a single key."""
     return write.WhichOneof("operation") in ("put", "delete", "increment")
 
 
 PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn"})
-"""The names of the Raft log commands that write keys directly, without two-phase commit or locks.
-"""
+"""The commands that write keys without acquiring locks."""
 
 
 def footprint_of_write(submission: Submission) -> Footprint:
-    """Return the keys that the command `submission` reads and writes. It must be a put, delete,
-    range delete, increment or txn.
-
-    Both branches of a txn are included.
-    """
+    """Return the keys that one of the ``PLAIN_WRITES`` may use, in both branches of a txn."""
     accesses = list(_accesses(submission, submission.WhichOneof("command")))
     return Footprint(
         key_set(span for span, is_write in accesses if not is_write),

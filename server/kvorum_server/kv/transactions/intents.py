@@ -1,4 +1,4 @@
-"""Validates a transaction's reads in one Raft group, and prepares and applies its writes.
+"""Validates a transaction's reads in one group, and prepares and applies its writes.
 
 Preparing turns each write into an *intent*: a put or delete that has passed all checks, so that it
 cannot fail at commit. Its key is locked, so no other write can interfere before it is applied.
@@ -16,7 +16,7 @@ from kvorum_server.types import TO_THE_END
 
 
 class Intents:
-    """Checks that a transaction can commit in one Raft group, and writes its changes there."""
+    """Checks that a transaction can commit in one group, and writes its changes there."""
 
     __slots__ = ("_leases", "_locks", "_operations", "_versions")
 
@@ -30,7 +30,8 @@ class Intents:
 
     def validate(self, part: TransactionPart, budget: Budget) -> None:
         """Raise Rejection if a key that the transaction has read was changed or is write-locked."""
-        versions, locks = self._versions, self._locks
+        versions = self._versions
+        locks = self._locks
         if part.everything:
             locks.check_read_range(b"", TO_THE_END)
         for read in part.reads:
@@ -148,13 +149,15 @@ class Intents:
                 )
 
     def _keeping_lease(self, key: bytes, value: bytes, first_ttl_ms: int) -> Operation:
+        """Return a put that keeps the key's lease. `first_ttl_ms` applies only to a new key."""
         if first_ttl_ms and self._versions.head(key) is None:
             return Operation(put=Put(key=key, value=value, ttl_ms=first_ttl_ms))
         return Operation(put=Put(key=key, value=value, ignore_lease=True))
 
     def write(self, part: TransactionPart) -> None:
         """Apply the intents of a committed transaction. All named keys share one revision."""
-        versions, expired = self._versions, []
+        versions = self._versions
+        expired = []
         for operation in part.writes:
             put = operation.put
             if operation.HasField("delete"):
@@ -169,12 +172,14 @@ class Intents:
                     lease = 0
                     expired.append(put.key)
                 versions.put(put.key, put.value, lease)
+        # A commit cannot fail, so these keys were written without their lease. They are deleted in
+        # the next revision, as if the lease had ended just after the commit.
         if expired:
             versions.commit()
             for key in expired:
                 versions.delete(key)
         if part.first_suffix:
-            self._append([one.put for one in part.writes if one.put.sequential])
+            self._append([write.put for write in part.writes if write.put.sequential])
 
     def _append(self, puts: list[Put]) -> None:
         """Write the n-th put of every prefix at the n-th next revision, which is its suffix.
@@ -194,9 +199,9 @@ class Intents:
                 by_revision.append([])
             by_revision[position].append(put)
         prefix_order = {prefix: rank for rank, prefix in enumerate(counts)}
-        for row in by_revision:
+        for revision_puts in by_revision:
             suffix = b"%016x" % (self._versions.commit() + 1)
-            for put in sorted(row, key=lambda put: prefix_order[put.key]):
+            for put in sorted(revision_puts, key=lambda put: prefix_order[put.key]):
                 self._versions.put(put.key + suffix, put.value)
 
 

@@ -7,8 +7,8 @@ with two kinds of entries: reservations and waiters.
 A *reservation* is a request for priority on a set of keys. A backup makes one, and so does a
 transaction that has failed several times. It is identified by an id called a *ticket*. At first a
 reservation delays only later reservations. The client *activates* it once the client is first in
-the queues of all Raft groups that it needs. From then on, new locks and writes on its keys must
-wait too.
+the queues of all groups that it needs. From then on, new locks and writes on its keys must wait
+too.
 
 A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
 the keys that the request reads and writes. The next reservation of those keys must wait for the
@@ -27,10 +27,8 @@ because only locks and validation decide what commits. Replicas never consult th
 the result of a log entry. Instead, the leader sets ``Submission.must_yield`` on a command that must
 wait, before it appends the command to the log.
 
-All times are in milliseconds, on the clock that timestamps the Raft log entries.
-
-Below feature level 5 (the cluster-wide format version), there are no reservations, and only
-rejected reads become waiters.
+All times are log times. Below feature level 5, there are no reservations, and only rejected reads
+become waiters.
 """
 
 from collections.abc import Iterable
@@ -49,56 +47,36 @@ from kvorum_server.kv.transactions.footprint import (
     footprint_of_part,
 )
 
-WAIT_MS_MIN, WAIT_MS_MAX = 500, 3000
-"""The lower and upper bound (ms) on the timeout of a blocked request in the lock queue.
-
-The timeout restarts each time the client retries the request. When the timeout expires, other
-requests may go first.
-"""
+WAIT_MS_MIN = 500
+WAIT_MS_MAX = 3000
+"""The bounds on the time after its last attempt for which a waiter keeps its priority."""
 
 TURN_ATTEMPTS_MAX = 8
-"""The number of retries for which a request keeps its priority in the lock queue, after it has had
-to let another request go first.
-
-The limit prevents a request that keeps failing from blocking the others forever.
+"""The retries for which a waiter that had to yield keeps its priority. The limit prevents a request
+that keeps failing from blocking the others forever.
 """
 
 WRITE_DELAY_MS_MAX = 2000
-"""The maximum time for which a transaction that has reserved keys can block non-transactional
-writes to them.
-
-A slow transaction must not make those writes exceed the default timeout of five seconds.
+"""The longest time for which a reservation blocks plain writes. A slow transaction must not make
+them exceed the default timeout of five seconds.
 """
 
 ENTRIES_MAX = 2048
-"""The maximum number of entries in the lock queue."""
 
 KEY_BYTES_MAX = 4 * MIB
-"""The maximum total size, in bytes, of the keys of all requests in the lock queue.
-
-A blocked request that does not fit is not queued. Its client can still retry it. A reservation that
-does not fit is rejected.
+"""The limit on the keys of all entries. A waiter that does not fit is not queued, but its client
+can still retry. A reservation that does not fit is rejected.
 """
 
 PRUNE_INTERVAL_MS = 100
 
 Name = bytes | Footprint
-"""The key of an entry in the queue of requests that wait for locked keys.
-
-It is either the id of a transaction's reservation, or the ``Footprint`` (keys read and written) of
-a blocked request. Blocked requests with equal footprints share one entry.
-"""
+"""A reservation's ticket or a waiter's footprint. Equal footprints share one entry."""
 
 
 @dataclass(slots=True)
 class QueueEntry:
-    """An entry in the queue of requests that wait for locked keys.
-
-    The entry represents either a blocked request or a reservation. A reservation gives a
-    transaction priority on the keys that it plans to use.
-
-    The entry expires at the Raft log timestamp ``until`` (ms).
-    """
+    """A reservation or a waiter. It expires at ``until``."""
 
     name: Name
     footprint: Footprint
@@ -106,49 +84,30 @@ class QueueEntry:
     seen_at: int
     until: int = 0
     rank: int = 0
-    """This entry's priority in the lock queue. Entries with a lower rank get their keys first.
-
-    The value 0 means that the entry has no priority yet, so no command has to wait for it.
-    """
+    """Lower ranks get their keys first. 0 means no priority yet, so no command waits for it."""
 
     # Waiters only.
     blocks_locks: bool = False
     has_yielded: bool = False
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
-    """The id of the transaction whose commit removes this entry from the lock queue, or empty.
-
-    A client uses a new id each time it retries a transaction. This is the most recently recorded
-    one.
-    """
+    """The id of the waiter's latest attempt, whose commit removes this entry, or empty."""
 
     # Reservations only.
     first_rank: int = 0
-    """The priority of this reservation of keys in the lock queue. A lower number goes first.
-
-    The priority is assigned once no older reservation conflicts with this one. Until then, the
-    value is 0, which means no priority.
-    """
+    """The rank before activation. It is 0 until no older reservation conflicts with this one."""
     activated_at: int = 0
     barrier: int | None = None
-    """The index of the last Raft log entry at the moment when this request reached the front of the
-    lock queue. None while the request is not at the front.
-
-    Log entries up to this index might still change the request's keys, so it waits until they are
-    applied.
-    """
+    """The last log index when this entry reached the front, or None while it is not there."""
     is_released: bool = False
 
     @property
     def is_reservation(self) -> bool:
-        """Whether this queue entry is a reservation: a transaction's advance claim on the keys that
-        it will use. Otherwise it is a request that was blocked by a lock.
-        """
+        """Whether this is a reservation rather than a waiter."""
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Postpone the expiry of this lock queue entry, because its client has just sent the
-        request. `log_time` is the current time (ms).
+        """Postpone the expiry after an attempt at `log_time`.
 
         The new timeout is `intervals` times the time since the previous attempt. It is never
         shorter than the previous timeout, and stays between ``WAIT_MS_MIN`` and ``WAIT_MS_MAX``.
@@ -156,7 +115,8 @@ class QueueEntry:
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
         )
-        self.seen_at, self.until = log_time, log_time + min(duration, WAIT_MS_MAX)
+        self.seen_at = log_time
+        self.until = log_time + min(duration, WAIT_MS_MAX)
 
 
 class LockQueue:
@@ -207,16 +167,12 @@ class LockQueue:
         return self._waiters > 0
 
     def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
-        """Update the lock queue after `command` was applied. `result` is the command's encoded
-        result.
-
-        A command that failed with a LOCKED error may be added to the queue. A command that has
-        completed is removed.
-        """
+        """Add, extend or remove the waiter of `command`, which was applied with `result`."""
         footprint = footprint_of_command(command)
         if footprint is None:
             return
-        decoded, entry = Result.FromString(result), self._entries.get(footprint)
+        decoded = Result.FromString(result)
+        entry = self._entries.get(footprint)
         is_locked = decoded.error.code == ErrorCode.LOCKED
         if is_locked and command.must_yield and level >= RESERVATION_LEVEL:
             if not command.may_reserve:
@@ -237,12 +193,7 @@ class LockQueue:
             self._remove(entry)
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
-        """Record in the lock queue that a request was rejected with LOCKED, so that the client's
-        retry gets priority. `footprint` holds the keys that the request reads and writes.
-
-        Do nothing if the queue has no space for the request, or if the request is blocked by a lock
-        whose client has probably crashed.
-        """
+        """Add or extend the waiter of a request that was rejected with LOCKED, if it fits."""
         # An abandoned lock is held until it times out. Queueing this request would block other
         # requests for all that time, and would not release the lock any sooner.
         if self._is_blocked_by_abandoned_lock(footprint, log_time):
@@ -255,26 +206,20 @@ class LockQueue:
             entry.extend(log_time)
 
     def _is_blocked_by_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
-        """Return whether the keys in `footprint` conflict with a lock that is so old that its
-        client has probably crashed.
-        """
+        """Return whether `footprint` conflicts with a lock whose client has probably crashed."""
         old = self._locks.prepared_until(log_time - max(self._patience_ms, 2 * self._lock_ms))
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
 
     def leave(self, footprint: Footprint) -> None:
-        """Remove the request with the keys in `footprint` from the lock queue, if it is queued.
-        Called when the request is no longer blocked.
-        """
+        """Remove the waiter of a request that is no longer blocked, if it has one."""
         entry = self._entries.get(footprint)
         if entry is not None:
             self._remove(entry)
 
     def record_commit(self, number: bytes, part: TransactionPart, locked_ms: int) -> None:
-        """Record that the transaction with the id `number` has committed, and remove any entries
-        that it still has in the lock queue.
+        """Remove the entries of the committed transaction `number`.
 
-        `locked_ms` is how long the transaction held its locks. The queue uses this duration to
-        estimate when a lock is old enough to count as abandoned.
+        `locked_ms` is how long it held its locks, which shows when a lock counts as abandoned.
         """
         self._lock_ms = max(locked_ms, self._lock_ms * 7 // 8)
         self.release(ticket_of(number))
@@ -285,13 +230,10 @@ class LockQueue:
     # --- Reservations ---
 
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
-        """Reserve keys for a transaction, so that the transaction has priority over later requests
-        for those keys. Return False if the transaction must still wait, and True otherwise.
+        """Create or renew a reservation, and return whether the transaction may proceed.
 
-        Repeating the request renews the reservation. A request with a ``hold_ms`` of 0 cancels it.
-
-        Raise Rejection if the lock queue is full, if a reservation to renew no longer exists, or if
-        the transaction would have to wait for a lock whose client has probably crashed.
+        A ``hold_ms`` of 0 cancels it. Raise Rejection if the queue is full, if the reservation to
+        renew is gone, or if an abandoned lock blocks it.
         """
         ticket = request.ticket
         if not request.hold_ms:
@@ -325,7 +267,9 @@ class LockQueue:
         if is_first and not entry.first_rank:
             entry.first_rank = self._next_position()
         if is_first and request.activate and not entry.rank:
-            entry.rank, entry.activated_at, entry.barrier = self._next_position(), log_time, None
+            entry.rank = self._next_position()
+            entry.activated_at = log_time
+            entry.barrier = None
         end = entry.seen_at + self._transaction_ms_max
         if entry.rank:
             end = entry.activated_at + RESERVATION_MS_MAX
@@ -337,12 +281,9 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether the transaction with the lock queue entry `entry` may stop waiting. This
-        requires that no conflicting request is ahead of it.
+        """Return whether no conflicting request is ahead of the reservation `entry`.
 
-        If `activate` is true, the transaction is about to use its keys, so it also waits until they
-        are free of conflicting locks. Rejection is raised if the client that holds such a lock has
-        probably crashed.
+        With `activate`, its keys must also be unlocked, and an abandoned lock raises Rejection.
         """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
@@ -352,9 +293,7 @@ class LockQueue:
             # Waiters go first. Once the client activates the reservation in another group, a
             # waiter that needs both groups could not finish, and the two would block each other.
             return entry.barrier is not None
-        # The barrier was the end of the Raft log (`last_index`) when `entry` reached the front of
-        # the queue. Log entries up to the barrier may change the keys, so wait until this replica's
-        # last applied index (`applied`) reaches it.
+        # The log entries up to the barrier may change the keys, so they must be applied first.
         if entry.barrier is not None and applied >= entry.barrier and self._is_unlocked(entry):
             return True
         if self._is_blocked_by_abandoned_lock(entry.footprint, log_time):
@@ -369,11 +308,7 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the lock queue entry `own` is the first to reserve its keys. That is the
-        case if no older, unexpired entry has reserved conflicting keys.
-
-        The reservation that a running backup makes always counts as first.
-        """
+        """Return whether no older, unexpired reservation conflicts with `own`."""
         # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(
             entry.is_reservation
@@ -384,20 +319,13 @@ class LockQueue:
         )
 
     def _has_predecessor(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the lock queue entry `own` must wait for another entry. That is the case
-        if an unexpired entry with higher priority needs conflicting access to the same keys.
-        """
         return any(
             own.footprint.conflicts_with(entry.footprint)
             for entry in self._ahead(own.footprint, own, log_time)
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that the request `own` has reached the front of the lock queue. `last_index` is
-        the index of the last entry in the Raft log.
-        """
-        # The entries that are already in the log may change the request's keys, so the request must
-        # wait until they are applied.
+        """Record that `own` has reached the front of the queue."""
         own.barrier = last_index
         for entry in self._candidates(own.footprint):
             # An expired entry stays queued for a while, and a retry by its client renews it. Reset
@@ -406,10 +334,8 @@ class LockQueue:
                 entry.rank = entry.first_rank = 0
 
     def _is_unlocked(self, entry: QueueEntry) -> bool:
-        """Return whether the keys of the waiting request `entry` are free of conflicting
-        transaction locks.
-        """
-        (reads, writes, _), locks = entry.footprint, self._locks
+        reads, writes, _ = entry.footprint
+        locks = self._locks
         return (
             all(map(locks.may_read, reads.keys))
             and all(map(locks.may_write, writes.keys))
@@ -417,11 +343,7 @@ class LockQueue:
         )
 
     def release(self, ticket: bytes) -> None:
-        """Cancel a transaction's reservation, which is its priority on a set of keys in the lock
-        queue. Locks are not affected.
-
-        `ticket` is the id of the reservation. An unknown id is ignored.
-        """
+        """Cancel a reservation, if it exists. Locks are not affected."""
         entry = self._entries.get(ticket)
         if entry is not None and not entry.is_released:
             # The entry stays until it expires, so that a delayed request cannot create it again.
@@ -429,19 +351,14 @@ class LockQueue:
             entry.is_released = True
 
     def is_reserved(self, ticket: bytes, log_time: int) -> bool:
-        """Return whether a transaction's reservation of keys still holds: it exists, is not
-        released, and has not expired. `ticket` is its id, and `log_time` is the current time on the
-        group's clock (ms).
-        """
+        """Return whether the reservation `ticket` exists and is neither released nor expired."""
         entry = self._entries.get(ticket)
         return entry is not None and not entry.is_released and log_time <= entry.until
 
     # --- Yielding ---
 
     def must_yield(self, submission: Submission, log_time: int) -> bool:
-        """Return whether the new command `submission` must wait, because an earlier request in the
-        lock queue needs the same keys.
-        """
+        """Return whether the new command `submission` must wait for an entry of the queue."""
         footprint = footprint_of_command(submission)
         if footprint is None:
             return False
@@ -462,12 +379,7 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the entry that the command `submission` has in the queue of requests that wait for
-        locked keys, or None.
-
-        The entry is looked up by transaction id, and then by `footprint`, the keys that the command
-        reads and writes.
-        """
+        """Return the reservation or the waiter of `submission`, or None."""
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
         if reservation is not None:
@@ -481,27 +393,21 @@ class LockQueue:
     def _ahead(
         self, footprint: Footprint, own: QueueEntry | None, log_time: int
     ) -> Iterable[QueueEntry]:
-        """Yield the unexpired entries that are ahead of the entry `own` in the lock queue. Pass
-        None for a request that is not queued yet.
-
-        Only entries that might use a key in `footprint` are yielded. The caller must check for an
-        actual conflict.
-        """
+        """Yield the unexpired candidates ahead of `own`, which is None for an unqueued request."""
         # A backup holds locks in some groups while it waits in others. It therefore goes before
         # all other entries, or it could deadlock with the holder of a reservation.
         if footprint.is_backup:
             return
-        own_rank = 0 if own is None else own.rank or own.first_rank
-        rank = own_rank or self._last_position + 1
+        rank = self._last_position + 1  # a request without a rank is behind all entries
+        if own is not None:
+            rank = own.rank or own.first_rank or rank
         for entry in self._candidates(footprint):
             is_earlier = entry.rank < rank or entry.footprint.is_backup
             if entry.rank and is_earlier and log_time <= entry.until:
                 yield entry
 
     def _candidates(self, footprint: Footprint) -> Iterable[QueueEntry]:
-        """Yield the lock queue entries that might use the same keys as a request. `footprint` holds
-        the keys that the request reads and writes.
-        """
+        """Yield the entries that may use a key of `footprint`. The caller checks for a conflict."""
         # Released reservations are never yielded: `release` removes them from both indexes below.
         if footprint.reads.ranges or footprint.writes.ranges:
             for entry in self._entries.values():
@@ -516,26 +422,26 @@ class LockQueue:
     # --- Entries ---
 
     def prune(self, log_time: int) -> None:
-        """Remove the expired entries from the queue of requests that wait for locked keys."""
+        """Remove the expired entries."""
         if log_time < self._prune_at:
             return
         self._prune_at = log_time + PRUNE_INTERVAL_MS
         for entry in list(self._entries.values()):
             # An expired waiter is kept for a while to measure the interval to its next attempt.
-            if log_time > (entry.until if entry.is_reservation else entry.seen_at + WAIT_MS_MAX):
+            kept_until = entry.until if entry.is_reservation else entry.seen_at + WAIT_MS_MAX
+            if log_time > kept_until:
                 self._remove(entry)
 
     def _add(self, name: Name, footprint: Footprint, log_time: int) -> QueueEntry | None:
-        """Add a request with the keys in `footprint` to the end of the lock queue, and return its
-        new entry. Return None if the queue is full.
-        """
+        """Append an entry and return it, or None if the queue is full."""
         self.prune(log_time)
         size = footprint.size_bytes()
         if len(self._entries) >= ENTRIES_MAX or self._key_bytes + size > KEY_BYTES_MAX:
             return None
         entry = self._entries[name] = QueueEntry(name, footprint, self._next_position(), log_time)
         self._key_bytes += size
-        self._waiters += not entry.is_reservation
+        if not entry.is_reservation:
+            self._waiters += 1
         for key in _keys_of(footprint):
             self._by_key.setdefault(key, {})[name] = entry
         if footprint.reads.ranges or footprint.writes.ranges:
@@ -551,7 +457,8 @@ class LockQueue:
             self._unindex(entry)
         del self._entries[entry.name]
         self._key_bytes -= entry.footprint.size_bytes()
-        self._waiters -= not entry.is_reservation
+        if not entry.is_reservation:
+            self._waiters -= 1
 
     def _unindex(self, entry: QueueEntry) -> None:
         self._with_ranges.pop(entry.name, None)
@@ -563,13 +470,8 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether new transactions may be made to wait for `command`, which has failed because
-    its keys were locked.
-
-    `level` is the cluster-wide format version.
-    """
+    """Return whether new locks may have to wait for `command`, which a lock has blocked."""
     if command.WhichOneof("command") in PLAIN_WRITES:
-        # Older format versions do not support writes in the lock queue.
         return level >= RESERVATION_LEVEL
     # Writing transactions could wait for each other across groups. They reserve instead.
     return command.HasField("prepare") and not command.prepare.part.writes

@@ -1,7 +1,7 @@
 """Three-phase commit, in which any participant can complete a transaction (Skeen, 1981).
 
-The participants are Raft groups. First, all of them prepare. Then all *pre-commit*, which records
-that all have prepared. The key rule is: **a transaction commits only after all participants have
+The participants are groups. First, all of them prepare. Then all *pre-commit*, which records that
+all have prepared. The key rule is: **a transaction commits only after all participants have
 pre-committed.**
 
 If a transaction stalls, for example because its client crashed, the participants complete it. A
@@ -44,35 +44,26 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """Tracks a three-phase transaction whose outcome this Raft group does not know.
+    """A transaction of which the participant `group` has no record.
 
-    `group` is a participating Raft group that has no record of the transaction, because it deleted
-    the record after either a commit or an abort. To find out which, this group asks the remaining
-    participants. If none of them reports a commit, this group aborts the transaction.
+    That group has deleted the record after either a commit or an abort. This group queries the
+    other participants, and aborts the transaction if none of them reports a commit.
     """
 
     group: GroupId
     pending: set[GroupId]
-    """The Raft groups that must still confirm that they did not commit the transaction.
-
-    The transaction is aborted when this set becomes empty.
-    """
+    """The groups that must still confirm that they did not commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return a command that aborts the transaction, once the remaining participants have all
-        confirmed that they did not commit it. Until then, return None.
-
-        `phase` only supplies the transaction's id.
-        """
+        """Return the command that aborts the transaction, or None while groups are pending."""
         if self.pending:
             return None
         return Submission(drop=Drop(transaction=phase.transaction, dropped_by=self.group))
 
 
 class Phases:
-    """Stores the progress of each unfinished transaction that uses three-phase commit in one Raft
-    group. It records which groups take part in the transaction, and which of them are known to have
-    pre-committed it.
+    """The participants of a group's unfinished three-phase transactions, and which of them are
+    known to have pre-committed.
     """
 
     __slots__ = ("_group", "_in_doubt", "_overlay", "_patience_ms", "_phases", "_prefix", "_space")
@@ -85,18 +76,13 @@ class Phases:
         self._prefix = table_prefix(space, Table.PHASE)
         self._phases = self._load()
         self._in_doubt: dict[bytes, InDoubt] = {}
-        """The transactions whose outcome this Raft group's leader is requesting from the other
-        participating groups, by transaction id.
-        """
+        """On the leader: the transactions whose outcome it is querying, by id."""
 
     def __contains__(self, number: bytes) -> bool:
         return number in self._phases
 
     def begin(self, prepare: Prepare, stamp: int) -> None:
-        """Record that this Raft group has completed phase one (prepare) of a three-phase commit.
-        `prepare` names the transaction and its participating groups; `stamp` is the current time
-        (ms).
-        """
+        """Record that this group has prepared. Raise Rejection if the participants are invalid."""
         groups = set(prepare.participants)
         if self._group not in groups or len(groups) != len(prepare.participants):
             raise Rejection(
@@ -106,7 +92,8 @@ class Phases:
                 legacy_message=f"group {self._group} must be named as participant, and each "
                 "group once",
             )
-        identity, participants = prepare.transaction, prepare.participants
+        identity = prepare.transaction
+        participants = prepare.participants
         self._put(Phase(transaction=identity, participants=participants, since=stamp))
 
     def end(self, number: bytes) -> bool:
@@ -118,23 +105,15 @@ class Phases:
         return True
 
     def others(self, number: bytes) -> tuple[GroupId, ...]:
-        """Return the ids of the other Raft groups that take part in the transaction whose id is
-        `number`.
-        """
-        return tuple(g for g in self._phases[number].participants if g != self._group)
+        """Return the participants other than this group."""
+        return tuple(group for group in self._phases[number].participants if group != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
-        """Return whether this Raft group has pre-committed the transaction `number` (phase two of
-        three-phase commit).
-
-        A group that has pre-committed can no longer abort the transaction on its own.
-        """
+        """Return whether this group has pre-committed, and so cannot abort on its own."""
         return bool(self._phases[number].confirmed)
 
     def pre_commit(self, number: bytes, stamp: int) -> None:
-        """Record that this Raft group has pre-committed the transaction `number`, which means that
-        all participating groups have prepared it.
-        """
+        """Record that this group has pre-committed."""
         if not self.has_pre_committed(number):
             phase = self._copy(number)
             phase.confirmed.append(self._group)
@@ -142,9 +121,7 @@ class Phases:
             self._put(phase)
 
     def confirm(self, number: bytes, group: GroupId) -> bool:
-        """Record that the participant `group` has completed the pre-commit phase of the transaction
-        `number`. Return whether all participants have now done so.
-        """
+        """Record that `group` has pre-committed. Return whether all participants now have."""
         assert self.has_pre_committed(number), "this group must pre-commit first"
         phase = self._copy(number)
         if group not in phase.confirmed:
@@ -155,10 +132,8 @@ class Phases:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int, queue: LockQueue
     ) -> Iterator[DeferredRequest]:
-        """Yield the requests to send to the participating Raft groups in order to finish stalled
-        three-phase transactions.
-
-        A transaction is stalled if it has stayed in the same phase for ``transaction_patience_ms``.
+        """Yield the requests that complete the transactions which have stayed in one phase for
+        ``transaction_patience_ms``.
         """
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
@@ -188,9 +163,6 @@ class Phases:
     def _pre_commit_request(
         self, name: bytes, phase: Phase, group: GroupId, level: int
     ) -> DeferredRequest:
-        """Build the request that asks the Raft group `group` to pre-commit a transaction (phase two
-        of three-phase commit). `phase` is the transaction's stored state.
-        """
         identity = phase.transaction
 
         def on_response(result: Result) -> Submission | None:
@@ -240,14 +212,10 @@ class Phases:
         return {key[len(self._prefix) :]: Phase.FromString(row) for key, row in rows}
 
     def check_invariants(self, prepared: Container[bytes]) -> None:
-        """Raise AssertionError if the three-phase commit state in memory differs from that in
-        storage.
-        """
+        """Raise AssertionError if the phases differ from the rows."""
         assert self._phases == self._load(), "the phases differ from the rows"
         assert all(number in prepared for number in self._phases), "a phase has no prepared row"
 
 
 def _ignore_response(_: Result) -> None:
-    """Discard a command's result. This is the response callback for commands that a Raft group
-    sends to itself.
-    """
+    """Discard the result of a command that a group has sent to itself."""

@@ -1,11 +1,11 @@
-"""One Raft group's part in cross-partition transactions: its locks and the outcomes it decided.
+"""One group's part in cross-partition transactions: its locks and the outcomes it decided.
 
 One group of each transaction, the *primary*, decides whether it commits. Two-phase commit uses
 three commands:
 
 1. ``Prepare`` goes to every group except the primary. The group validates the transaction's reads
    and locks its keys. It stores the writes without applying them; these are called *intents*.
-2. ``Decide`` goes to the primary, which commits or aborts the transaction in a single Raft log
+2. ``Decide`` goes to the primary, which commits or aborts the transaction in a single log
    entry. That entry **is the commit point**.
 3. ``Finish`` goes to the other groups, which apply or discard their intents and release the locks.
 
@@ -63,9 +63,7 @@ from kvorum_server.types import GroupId
 
 
 class Prepared(NamedTuple):
-    """A transaction that is prepared in this group and holds locks here. ``since`` is the time at
-    which it was prepared, in milliseconds on the group's replicated clock.
-    """
+    """A transaction that has held locks in this group from the log time ``since``."""
 
     identity: TransactionId
     since: int
@@ -116,15 +114,11 @@ class Transactions:
         self._prepared_prefix = table_prefix(space, Table.PREPARED)
         self.queue = LockQueue(locks, config)
         self.must_yield = False
-        """Whether the command being applied must be rejected with LOCKED, because an earlier
-        request is waiting for the same keys.
-        """
+        """Whether the command being applied must yield (see ``lock_queue``)."""
         self.stamp = 0
-        """The timestamp (ms) that the leader gave the Raft log entry being applied."""
+        """The log time of the entry being applied."""
         self.level = 0
-        """The cluster-wide format version (feature level) that is recorded in the Raft log entry
-        being applied.
-        """
+        """The feature level of that entry."""
         self._phases = Phases(group=group, space=space, overlay=overlay, config=config)
         self._prepared: dict[bytes, Prepared] = {}
         """The unfinished transactions, oldest first."""
@@ -144,7 +138,8 @@ class Transactions:
 
     def set_limits(self, config: Config, stored: StoredLimits) -> None:
         """Switch to raised limits."""
-        self._config, self._forgotten_before = config, stored.outcomes_forgotten_before
+        self._config = config
+        self._forgotten_before = stored.outcomes_forgotten_before
         self._decisions.retention_ms = config.transaction_outcome_retention_ms
         self.queue.set_limits(config)
 
@@ -155,9 +150,7 @@ class Transactions:
 
     @property
     def oldest_since(self) -> int | None:
-        """The time at which the oldest unfinished transaction was prepared, in milliseconds on the
-        Raft group's clock. None if there is no such transaction.
-        """
+        """The log time at which the oldest unfinished transaction was prepared, or None."""
         for prepared in self._prepared.values():
             return prepared.since
         return None
@@ -251,10 +244,8 @@ class Transactions:
             )
 
     def _end(self, identity: TransactionId, committed: bool) -> bool:
-        """End a prepared transaction: release its locks, and apply its writes if `committed`.
-
-        Return True if the transaction used three-phase commit, and False if it used two-phase
-        commit.
+        """Release the locks, and apply the writes if `committed`. Return whether the transaction
+        used three-phase commit.
         """
         number = identity.number
         _, since, author = self._prepared.pop(number)
@@ -271,9 +262,7 @@ class Transactions:
     # --- Three-phase commit ---
 
     def pre_commit(self, command: PreCommit, result: Result, _: Budget) -> None:
-        """Record that all Raft groups in a transaction have prepared it (phase two of three-phase
-        commit). This group can then no longer abort it on its own.
-        """
+        """Record that all participants have prepared. This group can then no longer abort alone."""
         identity = command.transaction
         if identity.number in self._phases:
             self._phases.pre_commit(identity.number, self.stamp)
@@ -296,19 +285,15 @@ class Transactions:
         result.done.SetInParent()
 
     def confirm(self, confirm: Confirm, result: Result, _: Budget) -> None:
-        """Record that another group has pre-committed a three-phase transaction. Commit the
-        transaction once all participating groups have pre-committed it.
-        """
+        """Record that another group has pre-committed, and commit once all participants have."""
         result.done.SetInParent()
         number = confirm.transaction.number
         if number in self._phases and self._phases.confirm(number, confirm.participant):
             self._conclude(confirm.transaction, committed=True)
 
     def drop(self, drop: Drop, result: Result, _: Budget) -> None:
-        """Abort a three-phase transaction in this Raft group, as requested by the command `drop`.
-
-        If this group has completed phase two (pre-commit), it aborts only if `drop` reports that
-        another group has already aborted.
+        """Abort a three-phase transaction. After this group's pre-commit, do so only if another
+        group has aborted.
         """
         result.done.SetInParent()
         number = drop.transaction.number
@@ -320,9 +305,7 @@ class Transactions:
             self._conclude(drop.transaction, committed=False)
 
     def _conclude(self, identity: TransactionId, *, committed: bool) -> TransactionOutcome:
-        """Commit or abort the transaction `identity` in this Raft group, and return the outcome.
-        Store the outcome so that the transaction's other Raft groups can be notified.
-        """
+        """End a three-phase transaction, and store its outcome for notifying the other groups."""
         outcome = COMMITTED if committed else ABORTED
         others = self._phases.others(identity.number)
         self._end(identity, committed)
@@ -349,6 +332,8 @@ class Transactions:
                     legacy_message="the transaction was aborted before",
                 )
         elif identity.number in self._phases:
+            # In three-phase commit, this group may commit only after its pre-commit, and abort only
+            # before it. Any other request leaves the outcome PENDING.
             if self._phases.has_pre_committed(identity.number) == decide.commit:
                 outcome = self._conclude(identity, committed=decide.commit)
         elif self.stamp > identity.not_after:
@@ -377,12 +362,11 @@ class Transactions:
         result.decide.revision = self._versions.revision_so_far
 
     def _decide(self, decide: Decide, budget: Budget) -> TransactionOutcome:
-        """Commit a transaction if ``decide.commit`` is true, and abort it otherwise. Store and
-        return the outcome.
-
-        If the commit fails, for example because of a conflict, store an abort and raise Rejection.
+        """Commit or abort, and store the outcome. A failed commit stores an abort and raises
+        Rejection.
         """
-        identity, participants = decide.transaction, tuple(decide.participants)
+        identity = decide.transaction
+        participants = tuple(decide.participants)
         if not decide.commit:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
             return ABORTED
@@ -466,16 +450,12 @@ class Transactions:
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
     def settle(self, settle: Settle, result: Result, _: Budget) -> None:
-        """Record that the participating Raft groups listed in the command have applied a
-        transaction's commit or abort. They need not be notified again.
-        """
+        """Record that participants have applied an outcome."""
         self._decisions.settle(settle)
         result.done.SetInParent()
 
     def forget(self, forget: Forget, result: Result, budget: Budget) -> None:
-        """Delete the stored outcomes (commit or abort) of completed transactions that are older
-        than the configured retention period.
-        """
+        """Delete the expired outcomes of completed transactions."""
         self._decisions.forget(forget, self.stamp, budget, self.level)
         result.done.SetInParent()
 
@@ -506,9 +486,7 @@ class Transactions:
 
     @property
     def are_finished(self) -> bool:
-        """Whether this Raft group has no prepared transaction, and no commit or abort decision that
-        other groups still have to apply.
-        """
+        """Whether no transaction is prepared here, and no outcome waits for other groups."""
         return not (self._prepared or self._decisions.unsettled)
 
     def deferred_requests(
@@ -532,17 +510,18 @@ class Transactions:
         return self._decisions.forgettable(log_time)
 
     def describe(self, answer: TransactionsResult, log_time: int) -> None:
-        """List this Raft group's unfinished transactions in the query result `answer`, each with
-        its outcome and age.
-        """
+        """List the unfinished transactions in `answer`."""
         answer.SetInParent()
         for number, (identity, since, _) in self._prepared.items():
             part = self.locks.held[number]
+            locks = len(part.reads) + len(part.scans) + len(part.writes)
+            if part.everything:
+                locks += 1
             answer.transactions.add(
                 transaction=identity,
                 outcome=PENDING,
                 age_ms=max(0, log_time - since),
-                locks=len(part.reads) + len(part.scans) + len(part.writes) + part.everything,
+                locks=locks,
             )
         for identity, outcome, since, participants in self._decisions.unsettled.values():
             info = TransactionInfo(transaction=identity, outcome=outcome, participants=participants)
@@ -560,13 +539,11 @@ class Transactions:
             yield number, Prepared(prepare.transaction, since, prepare.author), prepare.part
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the transactions and locks in memory differ from those in
-        storage.
-        """
+        """Raise AssertionError if the transactions or their locks differ from the rows."""
         self._phases.check_invariants(self._prepared)
         self._decisions.check_invariants()
         loaded = {number: (prepared, part) for number, prepared, part in self._load_prepared()}
-        assert self._prepared == {number: one for number, (one, _) in loaded.items()}
+        assert self._prepared == {number: prepared for number, (prepared, _) in loaded.items()}
         assert self.locks.held == {number: part for number, (_, part) in loaded.items()}, (
             "the locks differ from the rows"
         )

@@ -1,7 +1,7 @@
 """Decides when to compact the history of keys, and deletes the compacted history from storage.
 
-Compaction is a cheap command in the Raft log. It only raises the compacted revision C. Reads below
-C are rejected from then on.
+Compaction is a cheap command in the log. It only raises the compacted revision C. Reads below C are
+rejected from then on.
 
 Each replica later deletes the obsolete rows in small batches. This cleanup does not go through the
 log, so the result of a command must never depend on how far the cleanup has progressed.
@@ -45,24 +45,13 @@ from kvorum_server.storage.time_slice import TimeSlice
 
 # With default options, this lets a node delete 160 MiB per second, more than it can write.
 EVENT_BYTES = 4 * KIB
-"""The number of stored bytes that count as one extra watch event when history is deleted.
-
-Compacted history is deleted in batches of about ``compaction_slice_rows`` events. For example, an
-event with an 8 KiB value counts as three events.
-"""
+"""This many stored bytes count as one extra event towards ``compaction_slice_rows``."""
 
 SAMPLES = 16
-"""The approximate number of times that the current revision is recorded per ``history_age_ms``.
-
-These (time, revision) samples are used to estimate the age of a revision.
-"""
+"""The approximate number of (time, revision) samples per ``history_age_ms``."""
 
 SLACK = 10
-"""The divisor that gives the margin by which the history may exceed ``history_revisions_max``.
-
-For example, with a maximum of 1000 revisions, the history may grow to 1100 before it is compacted.
-The margin keeps compaction infrequent.
-"""
+"""The history may exceed ``history_revisions_max`` by 1/SLACK, so that compaction is infrequent."""
 
 
 class Cleaner:
@@ -118,10 +107,8 @@ class Cleaner:
         self._partial = (b"", 0)
         """The key of an event row that a time slice interrupted, and its cleared events."""
         self._last_kept = b""
-        """The storage key of the last row of watch events that the cleaner has visited and kept.
-
-        The cleaner keeps the events of the compacted revision itself. The next batch starts after
-        this key, so that it does not visit them again.
+        """The key of the last event row of the compacted revision that was visited. Such rows are
+        kept, so the next batch must start after this key.
         """
 
     def hold(self, compacted_revision: int) -> None:
@@ -135,11 +122,8 @@ class Cleaner:
             del self._holds[compacted_revision]
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
-        """Delete one batch of the history that compaction at `compacted_revision` has made
-        obsolete. Return whether more may be left.
-
-        `events_max` is the approximate batch size, as a number of past changes to keys. A change
-        with a large value counts as several.
+        """Delete the rows that about `events_max` compacted events have made obsolete. Return
+        whether more may be left.
         """
         self.intact_revision = min(self._holds) if self._holds else compacted_revision
         has_more = self._delete_batch(self.intact_revision, events_max)
@@ -152,7 +136,8 @@ class Cleaner:
             "the compacted revision must not decrease"
         )
         if self._copied_for != compacted_revision or not self.copy_bytes_max:
-            self._copied_for, self._copied_bytes = compacted_revision, 0
+            self._copied_for = compacted_revision
+            self._copied_bytes = 0
         if self._copied_bytes > self.copy_bytes_max:
             self.visited_revision = compacted_revision
             return False
@@ -199,13 +184,16 @@ class Cleaner:
 
     def _clear(self, previous: int, key: bytes, version: bytes, compacted_revision: int) -> None:
         """Delete the rows that one event at or below `compacted_revision` has made obsolete."""
-        overlay, escaped = self._overlay, escape(key)
+        overlay = self._overlay
+        escaped = escape(key)
         versions_prefix = self._history_prefix + escaped
         if previous:
             # Delete the version that this event replaced. Reads at `compacted_revision` or later
             # see a newer version.
             replaced_key = versions_prefix + REVISION.pack(abs(previous))
-            # An overwritten value that is stored in its event counts with that event.
+            # A negative `previous` means that the replaced value has a row in the value table. The
+            # next two branches only estimate the freed space. An overwritten value that is stored
+            # in its event counts with that event.
             if previous < 0 or is_tombstone(version):
                 replaced = overlay.get(replaced_key) or b""
                 self.freed_bytes += len(replaced_key) + len(replaced)
@@ -245,15 +233,14 @@ class Retention:
         self._revisions_max = config.history_revisions_max
         self._age_ms = config.history_age_ms
         self._samples: deque[tuple[int, int]] = deque()
-        """Pairs of (timestamp of a Raft log entry in ms, revision at that time), oldest first."""
+        """(log time, revision) pairs, oldest first."""
 
     def load(self, view: RowSource, space: int, oldest_revision: int, revision: int) -> None:
-        """Rebuild the (time, revision) samples that are used to estimate the age of revisions. They
-        are read from stored watch events, evenly spaced over the history.
-        """
+        """Rebuild the samples from event rows that are evenly spaced over the history."""
         if not self._age_ms:
             return
-        prefix, end = table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)
+        prefix = table_prefix(space, Table.EVENT)
+        end = table_end(space, Table.EVENT)
         step = max(1, (revision - oldest_revision) // SAMPLES)
         for sampled in range(oldest_revision, revision + 1, step):
             row = next(view.scan(prefix + EVENT_KEY.pack(sampled, 0), end), None)
@@ -262,10 +249,9 @@ class Retention:
                 self.note(EVENT_ROW.unpack_from(row[1])[0] % HAS_TRAILER, last_revision)
 
     def note(self, stamp: int, revision: int) -> None:
-        """Record that the key-value store was at `revision` at the Raft log timestamp `stamp` (ms).
-        These samples are used to estimate the age of revisions.
-        """
-        samples, age_ms = self._samples, self._age_ms
+        """Record that the group was at `revision` at the log time `stamp`, if a sample is due."""
+        samples = self._samples
+        age_ms = self._age_ms
         if not age_ms:
             return
         if samples and (stamp - samples[-1][0] < age_ms // SAMPLES or revision == samples[-1][1]):
@@ -275,9 +261,7 @@ class Retention:
             samples.popleft()
 
     def due(self, stamp: int, revision: int, compacted_revision: int) -> int | None:
-        """Return the revision up to which the key history should be compacted now. Return None if
-        the history is within its limits on age and number of revisions.
-        """
+        """Return the revision to compact at, or None if the history is within its limits."""
         target = 0
         kept = self._revisions_max
         if kept and revision - compacted_revision > kept + kept // SLACK:

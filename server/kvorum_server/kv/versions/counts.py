@@ -53,11 +53,12 @@ class Counts:
         count = self._ranges.get((start, end))
         if count is None or count.scanned is None:
             return None
-        self._ranges[start, end] = self._ranges.pop((start, end))
+        self._ranges[start, end] = self._ranges.pop((start, end))  # now the most recently used
         return count.scanned + count.added + self._added_in(start, end)
 
     def track(self, start: bytes, end: bytes) -> Callable[[int], None]:
         """Track a range. Return a callback for its present size, which a scan may find later."""
+        # The bounds are about to change, so move the changes between them into the ranges.
         for (first, last), count in self._ranges.items():
             count.added += self._added_in(first, last)
         count = self._ranges.setdefault((start, end), RangeCount())

@@ -24,15 +24,18 @@ def event_leases(
     new = leases.find(new_lease) if new_lease else None
     if new is not None:
         record = EventLeases()
-        record.ttl_ms, record.deadline = new.ttl_ms, new.deadline
-        record.private, record.owner = new.is_private, new.owner
+        record.ttl_ms = new.ttl_ms
+        record.deadline = new.deadline
+        record.private = new.is_private
+        record.owner = new.owner
     if old is not None and old.is_private and not old.is_ending:
         if record is None:
             record = EventLeases()
-        record.removed_lease, record.removed_deadline = old_lease, old.deadline
+        record.removed_lease = old_lease
+        record.removed_deadline = old.deadline
     return record
 
 
 def leases_by_position(trailer: EventTrailer) -> dict[int, EventLeases]:
     """Return the records of an event row, by the position of their events in the row."""
-    return {one.position: one for one in trailer.leases}
+    return {record.position: record for record in trailer.leases}

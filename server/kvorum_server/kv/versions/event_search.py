@@ -40,27 +40,38 @@ class EventSearch:
 
         Each has its key, its value, its number of unlisted events, and its cost in scanned rows.
         """
-        end, last, remaining = table_end(self._space, Table.EVENT), b"", 0
+        end = table_end(self._space, Table.EVENT)
+        last = b""
+        remaining = 0
         if self._query.cursor:
             last, remaining = CURSOR.unpack(self._query.cursor)
-            end, newest = self._prefix + last + b"\x00", min(newest, EVENT_KEY.unpack(last)[0])
+            end = self._prefix + last + b"\x00"
+            newest = min(newest, EVENT_KEY.unpack(last)[0])
         if newest <= oldest:
             return
+        # An index is worthwhile only if there are many revisions to search. Without one, a single
+        # backward scan from `newest` reads all rows. With one, each listed revision starts a scan
+        # that stops at the first row of its log entry.
         index = self._revisions(newest) if newest - oldest > self._rows_max else None
-        for revision in (newest,) if index is None else index:
-            if revision > newest:
+        revisions: Iterable[int] = (newest,) if index is None else index
+        for revision in revisions:
+            if revision > newest:  # it is too new, or an earlier scan has covered its entry
                 continue
             entry = next(self._view.scan(self._row_key(revision), end), None)
             if revision <= oldest or entry is None:
                 return
             after_entry = self._row_key(_last_revision(entry[0]) + 1)
-            start, cost = self._row_key(oldest + 1), 1 if index is None else POINTER_ROWS
+            start = self._row_key(oldest + 1)
+            cost = 1 if index is None else POINTER_ROWS
             for key, row in self._view.scan(start, min(end, after_entry), reverse=True):
                 if index is not None and key < entry[0]:
                     newest = _last_revision(key)
                     break
-                name, size = key[PREFIX_BYTES:], len(row)
-                yield name, row, remaining if name == last else size, cost + size // ROW_BYTES
+                name = key[PREFIX_BYTES:]
+                # Only the cursor's row is partly listed. For the others, the size in bytes serves
+                # as an upper bound of the number of events.
+                unlisted = remaining if name == last else len(row)
+                yield name, row, unlisted, cost + len(row) // ROW_BYTES
                 cost = 1
             else:
                 return
@@ -70,12 +81,10 @@ class EventSearch:
 
     def _revisions(self, newest: int) -> Iterable[int] | None:
         """Return the revisions that wrote the range, newest first, or None if it is large."""
-        view, space, key, range_end = (
-            self._view,
-            self._space,
-            self._query.key,
-            self._query.range_end,
-        )
+        view = self._view
+        space = self._space
+        key = self._query.key
+        range_end = self._query.range_end
         start, end = table_range(space, Table.HISTORY, key, range_end)
         if not range_end:
             end = table_prefix(space, Table.HISTORY) + escape(key) + REVISION.pack(newest + 1)
@@ -87,7 +96,8 @@ class EventSearch:
         )
         if not range_end:
             return (revision for revision, _ in writes)
-        revisions, rows_left = set(), self._rows_max
+        revisions = set()
+        rows_left = self._rows_max
         for revision, row in writes:
             revisions.add(revision)
             rows_left -= 1 + len(row) // ROW_BYTES

@@ -1,8 +1,8 @@
 """Conversion between the stored data of a partition and the contents of a backup file.
 
 A backup reads the leases and the current version of each key from a storage snapshot, in batches. A
-restore writes them into a new Raft group, with their original revisions and version counters. It
-also writes the group's metadata, such as its current revision.
+restore writes them into a new group, with their original revisions and version counters. It also
+writes the group's metadata, such as its current revision.
 
 A backup contains no old versions and no watch events. It contains no client sessions either,
 because commands sent to the old cluster do not apply to the new one.
@@ -59,9 +59,7 @@ It is far below the 64-bit limit, so that the restored counters cannot overflow 
 
 @dataclass(frozen=True, slots=True)
 class Slice:
-    """Consecutive key-value items or leases of a backup: ``count`` records, encoded in
-    ``payload``.
-    """
+    """``count`` consecutive items or leases of a backup, encoded in ``payload``."""
 
     count: int
     payload: bytes
@@ -93,9 +91,7 @@ class GroupView:
         )
 
     def leases(self, *, with_owners: bool = False, with_remaining: bool = False) -> Iterator[bytes]:
-        """Yield the leases in this snapshot in id order, encoded for a backup. Call this before
-        :meth:`close`.
-        """
+        """Yield the leases in id order, encoded for a backup."""
         tables = [self._snapshot.scan(*self._bounds(table)) for table in (Table.LEASE, Table.TTL)]
         for row_key, row in merge(*tables, key=lambda row: row[0][PREFIX_BYTES:]):
             (lease,) = LEASE_ID.unpack_from(row_key, PREFIX_BYTES)
@@ -108,9 +104,7 @@ class GroupView:
             yield encode_lease(lease, ttl_ms, is_ending, is_private, owner, remaining_ms)
 
     def items(self) -> Iterator[bytes]:
-        """Yield the key-value items in this snapshot in key order, encoded for a backup. Call this
-        before :meth:`close`.
-        """
+        """Yield the items in key order, encoded for a backup."""
         for row_key, stored in self._snapshot.scan(*self._bounds(Table.CURRENT)):
             row = with_value(self._snapshot, self._space, row_key, stored)
             create_revision, mod_revision, version, lease, _, _ = VERSION.unpack_from(row)
@@ -141,14 +135,17 @@ def slices(
     [Slice(count=2, payload=b'ab'), Slice(count=1, payload=b'c')]
     """
     gathered: list[bytes] = []
-    size, time_slice = 0, new_time_slice()
-    for one in encoded:
-        is_full = len(gathered) >= rows_max or size + len(one) > bytes_max
+    size = 0
+    time_slice = new_time_slice()
+    for record in encoded:
+        is_full = len(gathered) >= rows_max or size + len(record) > bytes_max
         if gathered and (is_full or time_slice.is_over()):
             yield Slice(len(gathered), b"".join(gathered))
-            gathered, size, time_slice = [], 0, new_time_slice()
-        gathered.append(one)
-        size += len(one)
+            gathered = []
+            size = 0
+            time_slice = new_time_slice()
+        gathered.append(record)
+        size += len(record)
     if gathered:
         yield Slice(len(gathered), b"".join(gathered))
 
@@ -221,7 +218,8 @@ def restored_items(
 
     No events are stored, because the items' revisions count as compacted.
     """
-    prefix, lease_prefix = table_prefix(space, Table.CURRENT), table_prefix(space, Table.LEASE_KEY)
+    prefix = table_prefix(space, Table.CURRENT)
+    lease_prefix = table_prefix(space, Table.LEASE_KEY)
     rows: dict[bytes, bytes | None] = {}
     for key, value, create_revision, mod_revision, version, lease in items:
         escaped = escape(key)
@@ -242,8 +240,7 @@ def restored_items(
 
 
 def group_error(saved: BackupGroup) -> str | None:
-    """Validate the revision, log index, term and timestamp that a backup records for one Raft
-    group. Return an error message, or None if all are valid.
+    """Return an error message if the revision, index, term or log time of `saved` is invalid.
 
     >>> group_error(BackupGroup(group=1, revision=0))
     'group 1 has an invalid position: revision 0, index 0, term 0, log time 0'

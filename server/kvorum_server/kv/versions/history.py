@@ -37,10 +37,7 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""The cost of fetching one old value during a range scan, measured in scanned rows.
-
-The fetch is expensive because it reads a block of up to 64 KiB that contains the value.
-"""
+"""The cost in scanned rows of following a pointer, which reads an event row of up to 64 KiB."""
 
 
 WALKED_MAX = 16
@@ -94,11 +91,13 @@ class History:
         """Yield the current rows that the range of `query` had at ``query.revision``. A version
         lacks its value if that is large, and may be empty if the query only counts keys.
         """
-        revision, reverse = query.revision, query.reverse
+        revision = query.revision
+        reverse = query.reverse
         live_rows = current_rows(view, self.space, query)
         past_rows = self._history_rows(view, query)
         current = next(live_rows, None)
         past = next(past_rows, None)
+        # Merge the current and the history rows, one key at a time.
         while current is not None or past is not None:
             if past is None and current is not None:
                 # No history remains in the range, which is common. This skips the merge.
@@ -122,9 +121,13 @@ class History:
                 else:
                     yield from repeat(None, len(current[1]) // ROW_BYTES)
                 current = next(live_rows, None)
-            newest, walked = None, 0
+            # Step over this key's history rows to find the newest one at or below `revision`. In a
+            # forward scan that is the last match, and in a reverse scan the first.
+            newest = None
+            walked = 0
             while past is not None and past[0][PREFIX_BYTES : -REVISION.size] == escaped:
                 if walked == WALKED_MAX:
+                    # The key has many versions, so seek to the wanted one and then to the next key.
                     if found is None and (newest is None or not reverse):
                         newest = self._newest(view, escaped, revision)
                     past_rows = self._history_rows(view, query, beyond=escaped)
@@ -146,22 +149,28 @@ class History:
             yield self._current_prefix + escaped, found
 
     def recent_versions_at(self, view: RowSource, query: Range, deletes: set[bytes]) -> PastRows:
-        """Like ``versions_at``, given escaped keys of the range that include all that existed at
-        ``query.revision`` and were deleted later. Only changed keys are looked up in the history.
+        """Like ``versions_at``, but look up only changed keys in the history.
+
+        `deletes` has escaped keys of the range. It must include every key that existed at
+        ``query.revision`` and was deleted later.
         """
         revision: int = query.revision
         reverse: bool = query.reverse
         keys = {self._current_prefix + escaped for escaped in deletes}
+        # The next key in scan order is last, so that `pop` is cheap.
         deleted = sorted(keys, reverse=not reverse)
         for row in current_rows(view, self.space, query):
             key, version = row
             while deleted and (deleted[-1] >= key if reverse else deleted[-1] <= key):
-                if (other := deleted.pop()) != key:
+                other = deleted.pop()
+                if other != key:
                     yield from self._past_row(view, other, revision)
             if mod_revision(version) <= revision:
                 yield row
                 continue
             yield from _skipped(version)
+            # The first field is the create revision. A key that was created later can have existed
+            # at `revision` only if it was deleted in between.
             existed = SUMMARY.unpack_from(version)[0] <= revision
             if existed and query.count_only:
                 yield key, b""
@@ -180,10 +189,7 @@ class History:
         yield row_key, version
 
     def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
-        """Look up a key's newest past version at or below `revision`. Return its storage row as
-        (row key, row value), or None if there is none. `escaped` is the key in its storage
-        encoding.
-        """
+        """Return the key's newest history row at or below `revision`, or None."""
         start = self._history_prefix + escaped
         return next(view.scan(start, start + REVISION.pack(revision + 1), reverse=True), None)
 

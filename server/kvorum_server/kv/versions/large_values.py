@@ -37,6 +37,7 @@ REFERENCE_CHUNK: Final = 0xFFFF
 
 def has_value_row(version: bytes) -> bool:
     """Return whether `version` is a reference, with or without its value."""
+    # Bytes 32 and 33 of the header are the chunk number.
     return len(version) >= REFERENCE_BYTES and version[32] == 0xFF and version[33] == 0xFF
 
 

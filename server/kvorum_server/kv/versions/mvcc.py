@@ -79,8 +79,7 @@ PARTS_PER_EVENT: Final = 3
 
 
 class Versions:
-    """Writes and deletes the keys of one Raft group and assigns their revisions. Replaced versions
-    are kept for reads at past revisions (MVCC).
+    """Writes and deletes the keys of one group, and assigns their revisions.
 
     >>> from kvorum_server.config import Config
     >>> from tests.kit.memory_engine import MemoryEngine
@@ -170,11 +169,7 @@ class Versions:
         """The events of the latest log entries, buffered for watches. None if there are no watches.
         """
         self.replaced: dict[tuple[bytes, int], bytes] = {}
-        """The values that were recently overwritten or deleted, kept for watches.
-
-        It maps (key in its storage encoding, revision of the change) to the old value and its
-        metadata.
-        """
+        """For watches: the versions that those events replaced, by (escaped key, revision)."""
 
     @property
     def visible_revision(self) -> int:
@@ -189,17 +184,13 @@ class Versions:
     # --- Entries and transactions ---
 
     def begin_entry(self, stamp: int, level: int) -> None:
-        """Record the timestamp `stamp` (ms) and the format version `level` of the Raft log entry
-        that is about to be applied. Call this before making the entry's writes.
-        """
+        """Start an entry with the log time `stamp` and the feature level `level`."""
         assert not self._changed, "the previous entry has uncommitted writes"
         self._stamp = stamp
         self._level = level
 
     def finish_entry(self) -> None:
-        """Write the watch events that the current log entry produced to storage, split into rows of
-        about 64 KiB.
-        """
+        """Write the event rows of the entry."""
         assert not self._changed, "the entry has uncommitted writes"
         assert self._undo is None, "a transaction is still open"
         if not self._chunks[0]:
@@ -219,8 +210,10 @@ class Versions:
             self._overlay.put(key, b"".join([head, *parts, end]))
         if self.recent is not None:
             self.recent += self._chunks
-        self._chunks, self._first_chunk = [[]], 0
-        self._offset, self._entry_bytes = EVENT_ROW.size, ENTRY_BYTES
+        self._chunks = [[]]
+        self._first_chunk = 0
+        self._offset = EVENT_ROW.size
+        self._entry_bytes = ENTRY_BYTES
 
     def extend_entry(self, write: Callable[[], int]) -> int:
         """Call `write`, append its events to those of the last entry, and return its result."""
@@ -256,10 +249,8 @@ class Versions:
 
     @property
     def revision_so_far(self) -> int:
-        """The key-value store's revision including the command in progress: the last revision, plus
-        one if that command has written a key.
-        """
-        return self.revision + self._changed
+        """The revision, including the writes of the command in progress."""
+        return self.revision + 1 if self._changed else self.revision
 
     def has_written(self, key: bytes) -> bool:
         """Return whether the command that is being applied has already written or deleted `key`. A
@@ -294,7 +285,11 @@ class Versions:
         assert self._undo is not None, "no transaction is open"
         for key, row in reversed(self._undo):
             if key.startswith(self._current_prefix):
-                self.counts.add(key, int(self._overlay.get(key) is None) - int(row is None))
+                is_absent = self._overlay.get(key) is None
+                if is_absent and row is not None:
+                    self.counts.add(key, 1)
+                elif not is_absent and row is None:
+                    self.counts.add(key, -1)
             if row is None:
                 self._overlay.delete(key)
             else:
@@ -377,12 +372,16 @@ class Versions:
         revision = self.revision + 1
         if old is None:
             # As in etcd, the version number restarts at 1 if a deleted key is created again.
-            create_revision, previous, number, old_lease = revision, 0, 1, 0
+            create_revision = revision
+            previous = 0
+            number = 1
+            old_lease = 0
             self.counts.add(current, 1)
         else:
             create_revision, previous, number, old_lease, chunk, offset = VERSION.unpack_from(old)
             old = self._supersede(escaped, old, previous, revision, chunk, offset)
             if chunk == REFERENCE_CHUNK:
+                # The sign marks a replaced value that has a row in the value table (see `rows`).
                 previous = -previous
             number += 1
         record: EventLeases | None = None
@@ -430,9 +429,7 @@ class Versions:
         return True
 
     def _set_current(self, row_key: bytes, old: bytes | None, version: bytes | None) -> None:
-        """Store `version` as a key's newest version in place of `old`, or delete the key if
-        `version` is None. `row_key` is the key's storage key.
-        """
+        """Replace the current version `old` with `version`, or delete the key if that is None."""
         old_large = None
         if old is not None and len(old) >= LARGE_VERSION_BYTES:
             # The size does not show where `old` is stored, because it may predate level 5.
@@ -451,9 +448,7 @@ class Versions:
         self._write(row_key, old, version)
 
     def _write(self, row_key: bytes, old: bytes | None, row: bytes | None) -> None:
-        """Write `row` to storage, or delete the row if it is None. Inside a txn, remember the
-        previous contents `old` for a rollback.
-        """
+        """Write `row`, or delete it if it is None. Inside a txn, save `old` for a rollback."""
         if row is None:
             self._overlay.delete(row_key)
         else:
@@ -530,7 +525,7 @@ class Versions:
 def fill_item(
     item: Item | EtcdItem, key: bytes, version: bytes, *, keys_only: bool = False
 ) -> None:
-    """Fill the response message `item` from `key` and its encoded `version`."""
+    """Fill in `item` from `key` and its `version`."""
     create_revision, revision, number, lease = SUMMARY.unpack_from(version)
     item.key = key
     if not keys_only:
@@ -543,11 +538,11 @@ def fill_item(
 
 
 def value_of(version: bytes) -> bytes:
-    """Return the value in `version`, the stored record of a key's value and metadata."""
+    """Return the value in the complete `version`."""
     return version[VERSION.size :]
 
 
 def lease_of(version: bytes) -> int:
-    """Return the lease id in `version`, the stored record of a key, or 0 if it has no lease."""
+    """Return the lease id in `version`, or 0."""
     lease: int = REVISION.unpack_from(version, 24)[0]
     return lease

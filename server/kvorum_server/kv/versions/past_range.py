@@ -3,13 +3,13 @@
 The range consists of its current keys and the keys that were deleted since the revision. If
 ``RecentDeletes`` has forgotten those, there are two ways to find them:
 
-- The *walk* reads the history rows of the range. It also passes every key that died before the
-  revision.
+- The *walk* reads the history rows of the range. It also passes every key that was deleted before
+  the revision.
 - The *search* reads the partition's events since the revision, including those of other ranges.
 
 Either can be far more expensive than the other. The search therefore advances whenever the walk
-passes a key in vain, and replaces the walk if it finishes first. If both are expensive, the page
-ends early, so that the request does not run into its deadline.
+passes a key that was absent at the revision, and replaces the walk if it finishes first. If both
+are expensive, the page ends early, so that the request does not exceed its deadline.
 """
 
 from collections.abc import Iterator
@@ -71,7 +71,8 @@ class PastRange:
 
     def rows(self) -> Rows:
         """Yield the rows that the range had at its revision."""
-        query, absent_keys = self._query, 0
+        query = self._query
+        absent_keys = 0
         # A count must be complete, and `next_key` must not reveal a key that the user cannot read.
         may_end = query.allows_short_page and not (
             query.count_only or query.with_total or query.readable_bounds
@@ -91,15 +92,19 @@ class PastRange:
             yield None
 
     def _past_rows(self) -> PastRows:
-        view, query, remembered = self._view, self._query, self._deletes
+        view = self._view
+        query = self._query
+        remembered = self._deletes
         if remembered is not None:
             yield from self._history.recent_versions_at(view, query, remembered)
             return
-        search, credit = self._search(), 0
+        search = self._search()
+        credit = 0
         for row in self._history.versions_at(view, query):
             yield row
             if row is None or row[1] is not None or not self._has_events:
                 continue
+            # The walk has passed an absent key, so the search may do as much work.
             credit += SEARCH_ROWS_PER_KEY
             while credit > 0 and (cost := next(search, 0)):
                 credit -= cost
@@ -128,7 +133,8 @@ class PastRange:
 
     def _search(self) -> Iterator[int]:
         """Yield the cost of each event row, and then set `_deletes` unless there are too many."""
-        space, revision = self._history.space, self._query.revision
+        space = self._history.space
+        revision = self._query.revision
         prefix = table_prefix(space, Table.HISTORY)
         first, range_end = self._query.key, self._query.range_end
         # Every key of a prefix's range contains these bytes.

@@ -35,7 +35,9 @@ VALUE: Final = 2
 
 
 def is_old_large(version: bytes) -> bool:
-    """Return whether a write must read how `version` is stored, even if it is cached."""
+    """Return whether `version` is a large value from below feature level 6. A write must then read
+    its current row, even if the version is cached, to find out how it is stored.
+    """
     return len(version) >= LARGE_VERSION_BYTES and not has_value_row(version)
 
 
@@ -83,7 +85,8 @@ class PrefetchedRows:
         if depth == VALUE or (depth == HEAD and len(row) == SUMMARY_BYTES):
             key = value_key(self._space, row_key, row)
             if key is not None and key not in self.held and key not in self._wanted:
-                self._referenced_bytes += value_bytes(row) if is_reference(row) else 0
+                if is_reference(row):
+                    self._referenced_bytes += value_bytes(row)
                 if self._referenced_bytes <= HELD_BYTES_MAX:
                     self._wanted[key] = ROW
 
@@ -101,7 +104,8 @@ class PrefetchedRows:
 
     def _keep(self, row_key: bytes, row: bytes | None, depth: int) -> None:
         if row is not None:
-            self._held_bytes += 0 if row_key in self.held else len(row)
+            if row_key not in self.held:
+                self._held_bytes += len(row)
             self.want_value(row_key, row, depth)
         self.held[row_key] = row
 
@@ -131,7 +135,8 @@ class PrefetchedRows:
         while done < len(keys):
             # A summary lacks the size of its value, so these rounds start small.
             is_unsized = keys[done][PREFIX_BYTES - 1] == Table.LARGE
-            part = keys[done : done + (min(ROUND_KEYS, done + 8) if is_unsized else ROUND_KEYS)]
+            round_keys = min(ROUND_KEYS, done + 8) if is_unsized else ROUND_KEYS
+            part = keys[done : done + round_keys]
             read = DiskRead(self._group, part)
             self.read = read
             yield None
@@ -158,6 +163,7 @@ class PrefetchedRows:
             if count <= held_max:
                 found.append((row_key, row))
                 self._keep(row_key, row, ROW)
+            # Once a batch has started, small values join it too, so that the order is kept.
             if batch or (depth != ROW and value_key(self._space, row_key, row) is not None):
                 batch.append((row_key, row))
                 if 2 * len(batch) > count or len(batch) == ROUND_KEYS:

@@ -38,7 +38,8 @@ class RecentDeletes:
         """
         if revision < self._complete_after:
             return None
-        found, last = [], REVISION.pack(revision)
+        found = []
+        last = REVISION.pack(revision)
         for item in reversed(self._items):
             if item[-len(last) :] <= last:
                 break

@@ -67,8 +67,8 @@ def _name_of(query: Range, revision: int) -> tuple[bytes, bytes, int]:
 
 
 class Budget:
-    """Limits how many more keys one command or query may process, and how many more items and bytes
-    it may return. All operations of a Txn command share one budget.
+    """The keys that one command or query may still process, and the items and bytes that it may
+    still return. All operations of a txn share one budget.
     """
 
     __slots__ = (
@@ -107,9 +107,7 @@ class Budget:
         self.keys_left = self.direct_keys_left
 
     def take(self, size: int) -> bool:
-        """Subtract one result item of `size` bytes from this budget and return True. Return False
-        if the item does not fit. The first item is always accepted, whatever its size.
-        """
+        """Spend one item of `size` bytes, and return whether it fits. The first one always does."""
         if self._spent and (self.items_left == 0 or size > self.bytes_left):
             return False
         self._spent = True
@@ -242,7 +240,8 @@ class RangeScan:
         """Read the next rows. Return the query's result, or None if another call is needed."""
         if self._is_counting:  # short steps would slow down the count of millions of keys
             seconds = SLICE_SECONDS
-        rows_left, time_slice = self._slice_rows, TimeSlice(self._snapshot.clock, seconds)
+        rows_left = self._slice_rows
+        time_slice = TimeSlice(self._snapshot.clock, seconds)
         if not self._is_counting:
             rows_left = self._fill(rows_left, time_slice)
         if rows_left <= 0 or (self._is_counting and not self._count(rows_left, time_slice)):
@@ -266,15 +265,17 @@ class RangeScan:
         return self._query.revision or self._page.result.range.revision
 
     def _fill(self, rows_left: int, time_slice: TimeSlice) -> int:
-        """Fill the page. Return the rest of `rows_left`, which is positive if it is complete."""
-        page, values = self._page, self._page.values
+        """Fill the page. Return the rest of `rows_left`, which is positive if the page is done."""
+        page = self._page
+        values = self._page.values
         check_at = rows_left
         for found in self._rows:
             if found is not None:
                 reads = values.reads
                 size = page.take(found[0], found[1])
                 if not size:
-                    self._is_counting, self._counted = self._with_total, 1
+                    self._is_counting = self._with_total
+                    self._counted = 1
                     break
                 rows_left -= size // ROW_BYTES + (values.reads - reads) * READ_ROWS
             rows_left -= 1
@@ -291,8 +292,10 @@ class RangeScan:
         if self._total is not None:
             self._counted = self._total - self._page.count
             return True
-        marks, counted = self._marks.of(self._query, self._revision()), self._counted
-        has_marks, check_at = bool(marks and self._query.range_end), rows_left
+        marks = self._marks.of(self._query, self._revision())
+        counted = self._counted
+        has_marks = bool(marks and self._query.range_end)
+        check_at = rows_left
         for found in self._rows:
             if found is not None:
                 counted += 1

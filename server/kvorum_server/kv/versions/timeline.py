@@ -10,6 +10,7 @@ From level 7, every entry has a trailer, which also records sizes for ``undo_his
 """
 
 import struct
+from bisect import bisect_right
 from typing import Final
 
 from kvorum_proto.command_pb2 import Author, EventLeases, EventTrailer, Submission
@@ -39,6 +40,13 @@ def trailer_of(row: bytes) -> EventTrailer:
     # Not one slice: the compiled core fails on a slice whose start is after its end.
     tail = row[events_end(row) :]
     return EventTrailer.FromString(tail[: -TRAILER_LENGTH.size] if tail else b"")
+
+
+def author_of(trailer: EventTrailer, revision: int) -> Author | None:
+    """Return the author of one of the entry's revisions, or None if it has none."""
+    # `revisions` lists only the revisions at which the author changes.
+    position = bisect_right(trailer.revisions, revision)
+    return trailer.authors[position - 1] if position else None
 
 
 def with_leases(end: bytes, leases: list[EventLeases]) -> bytes:
@@ -94,7 +102,8 @@ class Timeline:
         self.time_us = ENTRY_TIME.unpack_from(payload)[1] if has_time else 0
         if revision == compacted:
             # The result must not depend on compacted rows.
-            self._last, self._last_revision = EventTrailer(), revision
+            self._last = EventTrailer()
+            self._last_revision = revision
             self._total_bytes = 0
         elif has_time or self.records_sizes:
             self._load(revision)
@@ -125,24 +134,29 @@ class Timeline:
         if arm == "lease_revoke":
             user = user or submission.author
         if user != self._user:
-            self._user, self._user_author = user, Author(user=user) if user else NO_AUTHOR
+            self._user = user
+            self._user_author = Author(user=user) if user else NO_AUTHOR
         self.author = self._user_author
 
     def note(self, revision: int) -> None:
         """Record that `author` has written `revision`."""
-        if self.author is not (self._authors[-1][1] if self._authors else NO_AUTHOR):
+        previous = self._authors[-1][1] if self._authors else NO_AUTHOR
+        if self.author is not previous:
             self._authors.append((revision, self.author))
 
     def finish_entry(self, revision: int, size_bytes: int) -> bytes:
         """Return the end of each event row of the entry, whose last revision is `revision`."""
         if not self.time_us and not self.records_sizes:
             return b""
-        last, trailer = self._last, EventTrailer()
+        last = self._last
+        trailer = EventTrailer()
         last_us: int = last.time_us
         if last_us and self.time_us and self.time_us >= last_us - STEP_US_MAX:
-            trailer.time_us, trailer.run_start = max(self.time_us, last_us), last.run_start
+            trailer.time_us = max(self.time_us, last_us)
+            trailer.run_start = last.run_start
         else:
-            trailer.time_us, trailer.run_start = self.time_us, self._first_revision
+            trailer.time_us = self.time_us
+            trailer.run_start = self._first_revision
         for first, author in self._authors:
             trailer.revisions.append(first)
             trailer.authors.append(author)
@@ -155,6 +169,7 @@ class Timeline:
         if self.records_sizes:
             trailer.entry_bytes += size_bytes
             self._total_bytes = trailer.earlier_bytes + trailer.entry_bytes
-        self._last, self._last_revision = trailer, revision
+        self._last = trailer
+        self._last_revision = revision
         encoded = trailer.SerializeToString(deterministic=True)
         return encoded + TRAILER_LENGTH.pack(len(encoded))

@@ -19,7 +19,7 @@ from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 STEPS: Final = 64
-"""A compaction frees at least this part of the budget or the age, so that it is infrequent."""
+"""A compaction frees at least 1/STEPS of the budget or the age, so that it is infrequent."""
 
 
 class StoredEntry(NamedTuple):
@@ -54,12 +54,14 @@ class UndoHistory:
         """Return the wall-clock time of the oldest readable revision, or 0 if it has none."""
         compacted = self._versions.compacted_revision
         if self._timed_revision != compacted or not self._time_us:
-            self._time_us, self._timed_revision = self._entry(compacted).time_us, compacted
+            self._time_us = self._entry(compacted).time_us
+            self._timed_revision = compacted
         return self._time_us
 
     def reach_ms(self, log_time: int) -> int:
         """Return the part of `age_ms` that fits the budget, at the rate of the retained history."""
-        size_bytes, oldest = self.size_bytes(), self._oldest_entry()
+        size_bytes = self.size_bytes()
+        oldest = self._oldest_entry()
         # A history that is new, or was compacted by a user, is short for another reason.
         is_limited = self._versions.compacted_revision and 2 * size_bytes > self.budget_bytes
         if not is_limited or not oldest.has_size:
@@ -70,12 +72,14 @@ class UndoHistory:
 
     def limit(self, due_revision: int, log_time: int) -> int:
         """Return the revision up to `due_revision` to compact at now, or 0."""
-        compacted, age_ms = self._versions.compacted_revision, self.age_ms
+        compacted = self._versions.compacted_revision
+        age_ms = self.age_ms
         if due_revision <= compacted:
             return 0
         if not age_ms or not self.budget_bytes:
             return due_revision
-        stamp_min, bytes_min = log_time - age_ms, self._total_bytes() - self.budget_bytes
+        stamp_min = log_time - age_ms
+        bytes_min = self._total_bytes() - self.budget_bytes
         if _is_kept(self._oldest_entry(), stamp_min - age_ms // STEPS, bytes_min):
             return 0
         bytes_min += self.budget_bytes // STEPS
@@ -93,7 +97,8 @@ class UndoHistory:
     def _oldest_entry(self) -> StoredEntry:
         compacted = self._versions.compacted_revision
         if self._oldest_after != compacted and self._total_bytes():
-            self._oldest, self._oldest_after = self._entry(compacted + 1), compacted
+            self._oldest = self._entry(compacted + 1)
+            self._oldest_after = compacted
         return self._oldest
 
     def _entry(self, revision: int) -> StoredEntry:
@@ -101,7 +106,8 @@ class UndoHistory:
         space = self._versions.space
         start = table_prefix(space, Table.EVENT) + EVENT_KEY.pack(revision, 0)
         for _, row in self._view.scan(start, table_end(space, Table.EVENT)):
-            trailer, stamp = trailer_of(row), EVENT_ROW.unpack_from(row)[0] % HAS_TRAILER
+            trailer = trailer_of(row)
+            stamp = EVENT_ROW.unpack_from(row)[0] % HAS_TRAILER
             has_size = trailer.entry_bytes > 0
             return StoredEntry(stamp, trailer.time_us, trailer.earlier_bytes, has_size)
         return StoredEntry()

@@ -10,26 +10,24 @@ from collections.abc import Iterator
 
 from kvorum_server.kv.rows import EVENT_KEY, REVISION, events, mod_revision
 from kvorum_server.kv.versions.history import History
-from kvorum_server.kv.versions.mvcc import Versions
+from kvorum_server.kv.versions.mvcc import PARTS_PER_EVENT, Versions
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import CLEARED, Table, escape, table_end, table_prefix
 from kvorum_server.storage.time_slice import TimeSlice
 
 Position = tuple[int, int]
-"""The position of a watch event in a Raft group's history, as (revision, index).
-
-For example, (7, 0) is the first event of revision 7, and (7, 1) is the second.
-"""
+"""An event's revision, and its index within that revision."""
 
 Change = tuple[Position, bytes, bytes, int]
 """An event: position, key, encoded version, and previous revision (0 if the key did not exist)."""
 
 MARK_EVENTS = 1024
+"""A revision with more events than this is large: ``Changes`` remembers where its rows start."""
 
 
 class Changes:
-    """Reads the watch events of one Raft group in order. The newest events come from memory, and
-    older ones from the storage engine.
+    """Reads the watch events of one group in order. The newest events come from memory, and older
+    ones from the storage engine.
 
     Before reading events, the caller must write all applied log entries to the storage engine.
     """
@@ -69,7 +67,7 @@ class Changes:
 
     @property
     def next_position(self) -> Position:
-        """The position of the next watch event, as (revision, index within that revision)."""
+        """The position of the next event that will be written."""
         return self._versions.revision + 1, 0
 
     def oldest_stored_revision(self) -> int:
@@ -84,15 +82,13 @@ class Changes:
         return max(self.visible_revision, last_deleted + 1)
 
     def listen(self) -> None:
-        """Reset the in-memory buffer of recent watch events to empty, and collect new events in it
-        from now on.
-
-        Call this when the first watch starts, and again each time the buffered events have been
-        delivered.
+        """Start a new, empty buffer of recent events. Call this when the first watch starts, and
+        each time the buffered events have been delivered.
         """
         # `Versions` adds the events of each write to this buffer, so that watches need not read new
         # events from storage.
-        self._versions.recent, self._versions.replaced = [], {}
+        self._versions.recent = []
+        self._versions.replaced = {}
         self._recent_from = self.next_position
         # Update this only now, after the buffered events were delivered. Otherwise a compaction in
         # the same batch of log entries could fail a watch that was up to date. The delay is safe,
@@ -102,34 +98,42 @@ class Changes:
 
     def ignore(self) -> None:
         """Stop buffering recent watch events in memory, until the next :meth:`listen`."""
-        self._versions.recent, self._versions.replaced = None, {}
+        self._versions.recent = None
+        self._versions.replaced = {}
 
     def since(self, position: Position) -> Iterator[Change]:
-        """Yield all watch events from `position` on, in order. `position` is (revision, index
-        within that revision), and must not precede :meth:`oldest_stored_revision`.
+        """Yield the events from `position` on, which must not precede
+        :meth:`oldest_stored_revision`.
         """
         assert position[0] >= self.oldest_revision - 1, "the position is compacted"
         start = self._event_prefix + EVENT_KEY.pack(position[0], 0)
         last_revision = number = 0
-        at = bisect_right(self._marks, (position, self._event_end))
-        if at and self._marks[0][0][0] == position[0]:
-            (last_revision, number), start = self._marks[at - 1]
+        # Within a large revision, resume at the last marked row instead of decoding all earlier
+        # rows again. The loop increments `number` before it uses it.
+        marks_before = bisect_right(self._marks, (position, self._event_end))
+        if marks_before and self._marked_revision() == position[0]:
+            (last_revision, number), start = self._marks[marks_before - 1]
             number -= 1
         for row_key, row_events in self._read(position, start):
             for superseded, key, version in row_events:
                 revision = mod_revision(version)
                 if revision != last_revision:
-                    last_revision, number = revision, 0
+                    last_revision = revision
+                    number = 0
                 else:
                     number += 1
                 if row_key and number >= MARK_EVENTS:
                     self._mark((revision, number), row_key)
-                row_key = b""
+                row_key = b""  # only a row's first event can be a mark
                 if (revision, number) >= position:
                     yield (revision, number), key, version, abs(superseded)
 
+    def _marked_revision(self) -> int:
+        first_position, _ = self._marks[0]
+        return first_position[0]
+
     def _mark(self, position: Position, row_key: bytes) -> None:
-        if self._marks and self._marks[0][0][0] != position[0]:
+        if self._marks and self._marked_revision() != position[0]:
             self._marks = []
         if not self._marks or self._marks[-1][0] < position:
             self._marks.append((position, row_key))
@@ -149,13 +153,12 @@ class Changes:
         recent = self._versions.recent
         if recent is not None and position == self._recent_from:
             for parts in recent:
-                yield (
-                    b"",
-                    [
-                        (REVISION.unpack_from(parts[at])[0], parts[at + 1], parts[at + 2])
-                        for at in range(0, len(parts), 3)
-                    ],
-                )
+                # An event's header starts with its previous revision.
+                buffered = [
+                    (REVISION.unpack_from(parts[at])[0], parts[at + 1], parts[at + 2])
+                    for at in range(0, len(parts), PARTS_PER_EVENT)
+                ]
+                yield b"", buffered
             return
         for row_key, row in self._engine.scan(start, self._event_end):
             yield row_key, events(row)
@@ -165,9 +168,7 @@ class Changes:
         return self.values.complete(self._current_prefix + escape(key), version)
 
     def before(self, change: Change) -> bytes | None:
-        """Return the stored version of a key as it was just before the watch event `change`. Return
-        None if the key did not exist or that version has been compacted.
-        """
+        """Return the version that `change` replaced, or None if it is absent or compacted."""
         position, key, _, superseded = change
         if not superseded or position[0] < self.oldest_revision:  # compaction removes that version
             return None

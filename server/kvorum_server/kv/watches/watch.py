@@ -1,4 +1,4 @@
-"""The watches of one Raft group. Each receives every change in its key range, once and in order.
+"""The watches of one group. Each receives every change in its key range, once and in order.
 
 A watch has a *position* in the history of changes: the first event that it has not received.
 Watches at the same position form a *watch group*. A watch group reads each event once, and looks up
@@ -25,17 +25,13 @@ from kvorum_server.storage.time_slice import TimeSlice
 NO_POSITION: Position = (REVISION_MAX + 1, 0)
 
 EFFORT_BYTES = 256
-"""The number of bytes of queued events that cost one unit of work. ``GroupWatches.advance`` counts
-these units to limit how long one call runs.
-"""
+"""The bytes of queued events that cost one unit of the effort in ``GroupWatches.advance``."""
 
 READ_EFFORT = 16
 """The work of reading an uncached large value, which may wait for the disk."""
 
 JOINED_BYTES_MAX = 512 * 1024
-"""The maximum number of bytes of events that are joined into one message to a watch. A larger event
-gets its own message.
-"""
+"""The limit on the events in one message to a watch. A larger event gets its own message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,25 +51,19 @@ class WatchFilter:
 
 @dataclass(slots=True, eq=False)
 class GroupWatch:
-    """The state of one client's watch in one Raft group: its connection, key range and progress."""
+    """One client's watch in one group."""
 
     connection: int
     number: int
     watch_filter: WatchFilter
     position: Position
-    """The next event that a paused watch needs, as (revision, index within the revision). This
-    attribute is not updated while the watch is active.
-    """
+    """The next event that a paused watch needs. It is not updated while the watch is active."""
     began_at: Position = (0, 0)
-    """The position of the next future event at the time this watch was created, as (revision, index
-    within the revision). It is (0, 0) if the client gave a start revision.
-    """
+    """``Changes.next_position`` at the watch's creation, or (0, 0) if it has a start revision."""
     watch_group: "WatchGroup | None" = None
 
     def oldest_revision(self, changes: Changes) -> int:
-        """Return the oldest revision at which this watch may start or resume, given what compaction
-        has left of the event history `changes`.
-        """
+        """Return the oldest revision at which this watch may start or resume."""
         if self.watch_filter.includes_compacted:
             return changes.oldest_stored_revision()
         return changes.oldest_revision
@@ -91,7 +81,7 @@ class Subscribers:
 
     @property
     def key(self) -> bytes:
-        """The first key of the watched range. ``WatchIndex`` uses it to look up watches by key."""
+        """The first key of the watched range."""
         return self.watch_filter.key
 
     @property
@@ -101,9 +91,7 @@ class Subscribers:
 
 
 class WatchGroup:
-    """Watches that need the same event next. ``position`` is its (revision, index), and may be in
-    the future.
-    """
+    """Watches that need the same event next. Its ``position`` may be in the future."""
 
     __slots__ = ("_index", "_queued", "_subscribers", "count", "position")
 
@@ -115,9 +103,7 @@ class WatchGroup:
         self._queued: list[Subscribers] = []
 
     def add(self, watch: GroupWatch) -> None:
-        """Add `watch` to this set of watches. The caller must ensure that `watch` has reached
-        ``self.position`` in the event history.
-        """
+        """Add `watch`, which must have reached ``self.position``."""
         watch_filter = watch.watch_filter
         subscribers = self._subscribers.get(watch_filter)
         if subscribers is None:
@@ -128,28 +114,25 @@ class WatchGroup:
         self.count += 1
 
     def remove(self, watch: GroupWatch) -> None:
-        """Remove `watch` from this set of watches, and save its progress in ``watch.position`` so
-        that it can resume later.
-        """
+        """Remove `watch`, and save its progress in ``watch.position``."""
         subscribers = self._subscribers[watch.watch_filter]
         del subscribers.watches[watch]
         if not subscribers.watches:
             del self._subscribers[watch.watch_filter]
             self._index.remove(subscribers)
-        watch.watch_group, watch.position = None, self.position
+        watch.watch_group = None
+        watch.position = self.position
         self.count -= 1
 
     def watches(self) -> list[GroupWatch]:
-        """Return a new list of the watches that this object holds."""
+        """Return a new list of the watches."""
         return [
             watch for subscribers in self._subscribers.values() for watch in subscribers.watches
         ]
 
     def deliver(self, change: Change, changes: Changes) -> int:
-        """Queue the put or delete `change` as an event for each matching watch. Return an estimate
-        of the work done, which the caller uses to limit how many events it delivers at a time.
-        """
-        _, key, version, _ = change
+        """Queue `change` for each matching watch, and return the effort spent."""
+        (revision, _), key, version, _ = change
         found = self._index.find(key)
         if not found:
             return 0
@@ -158,11 +141,14 @@ class WatchGroup:
         effort = 0
         for subscribers in found:
             watch_filter = subscribers.watch_filter
-            if watch_filter.without_deletes if deletes else watch_filter.without_puts:
+            is_filtered = watch_filter.without_deletes if deletes else watch_filter.without_puts
+            if is_filtered:
                 continue
-            has_previous = watch_filter.previous and not (
-                watch_filter.includes_compacted and change[0][0] <= changes.visible_revision
-            )
+            has_previous = watch_filter.previous
+            # By etcd's rules, a version that was replaced at a compacted or hidden revision is
+            # gone.
+            if watch_filter.includes_compacted and revision <= changes.visible_revision:
+                has_previous = False
             encoded = encodings.get(has_previous)
             if encoded is None:
                 event = WatchEvent()
@@ -192,22 +178,19 @@ class WatchGroup:
 
 
 def _join(events: list[bytes]) -> Iterator[bytes]:
-    """Pack the encoded `events` into WatchEvents messages, and yield each message encoded. A
-    message holds at most ``JOINED_BYTES_MAX`` bytes of events, unless it has only one event.
-    """
+    """Yield encoded WatchEvents messages, each with up to ``JOINED_BYTES_MAX`` of `events`."""
     begin = size = 0
     for end, event in enumerate(events):
         size += len(event)
         if size > JOINED_BYTES_MAX and end > begin:
             yield EncodedWatchEvents(events=events[begin:end]).SerializeToString()
-            begin, size = end, len(event)
+            begin = end
+            size = len(event)
     yield EncodedWatchEvents(events=events[begin:]).SerializeToString()
 
 
 class GroupWatches:
-    """All watches that this node serves for one Raft group. The ``members`` attribute holds them
-    all, including those to which event delivery is paused.
-    """
+    """The watches that this node serves for one group. ``members`` includes the paused ones."""
 
     __slots__ = ("_positions", "_queued", "_watch_groups", "members")
 
@@ -215,19 +198,13 @@ class GroupWatches:
         self.members: dict[GroupWatch, None] = {}
         self._watch_groups: dict[Position, WatchGroup] = {}
         self._positions: list[Position] = []
-        """The distinct positions of the active watches, in ascending order.
-
-        A position is the (revision, index within the revision) of the next event that a watch
-        needs.
-        """
+        """The positions of the watch groups, in ascending order."""
         self._queued: list[tuple[GroupWatch, bytes]] = []
 
     # --- Adding and removing watches ---
 
     def begin(self, watch: GroupWatch) -> None:
-        """Register the new `watch` in a paused state. The watch receives no events until the caller
-        activates it with :meth:`join`.
-        """
+        """Register `watch`. It is paused until :meth:`join`."""
         self.members[watch] = None
 
     def end(self, watch: GroupWatch) -> None:
@@ -236,9 +213,7 @@ class GroupWatches:
         del self.members[watch]
 
     def join(self, watch: GroupWatch) -> None:
-        """Start or resume delivering events to the paused `watch`, from its saved position in the
-        event history.
-        """
+        """Start or resume the delivery to the paused `watch`, from its position."""
         assert watch.watch_group is None, "the watch is already in a watch group"
         watch_group = self._watch_groups.get(watch.position)
         if watch_group is None:
@@ -247,9 +222,7 @@ class GroupWatches:
         watch_group.add(watch)
 
     def park(self, watch: GroupWatch) -> None:
-        """Pause the delivery of events to `watch`, or do nothing if it is already paused. Call
-        :meth:`join` to resume delivery.
-        """
+        """Pause the delivery to `watch` until :meth:`join`. Idempotent."""
         watch_group = watch.watch_group
         if watch_group is not None:
             watch_group.remove(watch)
@@ -322,7 +295,8 @@ class GroupWatches:
         self._remove(watch_group)
         position = changes.next_position
         merge_position = self._next_position(watch_group)
-        is_buffered, reads = changes.is_buffered(watch_group.position), changes.values.reads
+        is_buffered = changes.is_buffered(watch_group.position)
+        reads = changes.values.reads
         for change in changes.since(watch_group.position):
             if merge_position <= change[0]:
                 watch_group = self._gather(watch_group, change[0])

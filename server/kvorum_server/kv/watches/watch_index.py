@@ -43,16 +43,14 @@ class Span(Generic[AnyWatcher]):
     watchers: dict[AnyWatcher, None] = field(default_factory=dict)
 
     def reaches(self, key: bytes) -> bool:
-        """Return whether `key` sorts before the exclusive end of this key range. A range without an
-        upper bound returns True for every key.
-        """
+        """Return whether `key` sorts before the end of the range."""
         return not self.end or key < self.end
 
 
 @dataclass(slots=True)
 class IntervalNode(Generic[AnyWatcher]):
-    """A node of an interval tree of key ranges (spans). It holds the ranges that contain the key
-    ``centre``, and two subtrees for the ranges entirely below and above that key.
+    """A node of the interval tree: the spans that contain ``centre``, and the subtrees of the spans
+    entirely below and above it.
 
     The spans are sorted both by start and by end. A lookup follows one path down the tree and
     examines only matching spans, plus one per node.
@@ -61,7 +59,7 @@ class IntervalNode(Generic[AnyWatcher]):
     centre: bytes
     by_start: list[Span[AnyWatcher]]
     by_end: list[Span[AnyWatcher]]
-    """The key ranges that contain ``centre``, sorted by their end key in descending order."""
+    """In descending order."""
     below: "IntervalNode[AnyWatcher] | None"
     above: "IntervalNode[AnyWatcher] | None"
 
@@ -91,7 +89,7 @@ class WatchIndex(Generic[AnyWatcher]):
         self._fresh: dict[Span[AnyWatcher], None] = {}
         """The watched ranges that were added since the interval tree was built."""
         self._unused = 0
-        """The number of key ranges in the interval tree ``_tree`` that are no longer watched."""
+        """The number of spans in the tree that have no watchers."""
 
     def __len__(self) -> int:
         return self._count
@@ -120,9 +118,7 @@ class WatchIndex(Generic[AnyWatcher]):
         span.watchers[watcher] = None
 
     def remove(self, watcher: AnyWatcher) -> None:
-        """Remove `watcher`, so that lookups by key no longer find it. The caller must have added it
-        with :meth:`add`.
-        """
+        """Remove a watcher that is in the index."""
         self._count -= 1
         if not watcher.range_end:
             watchers = self._points[watcher.key]
@@ -143,6 +139,8 @@ class WatchIndex(Generic[AnyWatcher]):
         found = list(self._points.get(key, ()))
         if not self._spans:
             return found
+        # Each lookup scans the new spans, and a rebuild processes all spans. The costs are
+        # balanced if the tree is rebuilt after about sqrt(spans) changes.
         change_count = len(self._fresh) + self._unused
         if change_count * change_count > len(self._spans):
             self._build()
@@ -179,7 +177,9 @@ def _tree(spans: list[Span[AnyWatcher]]) -> IntervalNode[AnyWatcher] | None:
     if not spans:
         return None
     centre = spans[len(spans) // 2].start
-    below, across, above = [], [], []
+    below = []
+    across = []
+    above = []
     for span in spans:
         if span.start > centre:
             above.append(span)
