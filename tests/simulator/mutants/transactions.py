@@ -69,7 +69,8 @@ def write_over_locks(patch: pytest.MonkeyPatch) -> None:
 
     def run(self: Txn, command: command_pb2.Txn, result: Result) -> None:
         operations = self._operations
-        locks, operations._locks = operations._locks, LockTable()
+        locks = operations._locks
+        operations._locks = LockTable(operations._versions)
         try:
             original(self, command, result)
         finally:

@@ -38,7 +38,13 @@ class LockTable:
     locks linearly. Without transactions, the only cost is checking that ``held`` is empty.
 
     >>> from kvorum_proto.command_pb2 import Put, RangeRead
-    >>> locks = LockTable()
+    >>> from kvorum_server.config import Config
+    >>> from kvorum_server.kv.sessions.lease import LeaseTable
+    >>> from tests.kit.memory_engine import MemoryEngine
+    >>> from kvorum_server.storage.overlay import Overlay
+    >>> overlay = Overlay(MemoryEngine())
+    >>> leases = LeaseTable(1, overlay, Config())
+    >>> locks = LockTable(Versions(1, overlay, leases, revision=1, compacted_revision=0))
     >>> locks.add(b"t1", TransactionPart(writes=[Operation(put=Put(key=b"a"))]))
     >>> locks.add(b"t2", TransactionPart(scans=[RangeRead(key=b"m", range_end=b"n")]))
     >>> [locks.may_read(b"a"), locks.may_write(b"b"), locks.may_read(b"m1"), locks.may_write(b"m1")]
@@ -50,7 +56,7 @@ class LockTable:
 
     __slots__ = ("_appends", "_readers", "_scans", "_since", "_versions", "_writers", "held")
 
-    def __init__(self, versions: Versions | None = None) -> None:
+    def __init__(self, versions: Versions) -> None:
         self._versions = versions
         self.held: dict[bytes, TransactionPart] = {}
         """The keys and ranges that each transaction has locked. Empty if there are no locks."""
@@ -150,7 +156,7 @@ class LockTable:
             if lock.is_shared and is_append:
                 continue
             first_suffix = lock.first_suffix
-            if lock.is_shared and self._versions is not None:
+            if lock.is_shared:
                 # The keys that others have appended since the prepare are not locked.
                 first_suffix = self._versions.revision + 1
             first, end = sequential_range(lock.prefix, first_suffix)

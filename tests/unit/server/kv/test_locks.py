@@ -12,8 +12,13 @@ from kvorum_proto.command_pb2 import (
     RangeRead,
     TransactionPart,
 )
+from kvorum_server.config import Config
 from kvorum_server.kv.commands.locks import LockTable, is_in_range
+from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.versions.mvcc import Versions
+from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import TO_THE_END
+from tests.kit.memory_engine import MemoryEngine
 
 KEYS = [b"a", b"b", b"c", b"d"]
 RANGES = [
@@ -52,7 +57,9 @@ def test_lock_table_matches_model(
     key: bytes,
     around: tuple[bytes, bytes],
 ) -> None:
-    locks = LockTable()
+    overlay = Overlay(MemoryEngine())
+    leases = LeaseTable(1, overlay, Config())
+    locks = LockTable(Versions(1, overlay, leases, revision=1, compacted_revision=0))
     written: dict[int, set[bytes]] = {}
     read: dict[int, set[bytes]] = {}
     for number, (writes, reads, scans) in enumerate(parts):
