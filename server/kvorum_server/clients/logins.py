@@ -103,7 +103,7 @@ class Logins:
         except LoginRejected as rejection:
             await context.abort(rejection.status, str(rejection))
         seconds = self.token_seconds
-        if not self._access.is_current:
+        if not self._access.is_confirmed:
             seconds = min(seconds, UNCONFIRMED_TOKEN_SECONDS)
         return LoginResponse(token=token, seconds=seconds).SerializeToString()
 
@@ -170,14 +170,14 @@ class Logins:
     ) -> str:
         """Check a password and return a token for all nodes, or raise LoginRejected."""
         access = self._access
-        if access.is_enforced and not access.is_current:
+        if access.is_enforced and not access.is_confirmed:
             # After an absence, this node's log time is old, so its tokens may have expired already.
             # etcd's Go client gives up its watches if a login fails, so outlast a failover.
             seconds = 3 * access.fresh_ms / 1000 if is_renewable else CLOCK_WAIT_SECONDS
             await self._confirm(access.next_tick_at - access.fresh_ms, seconds)
             # Without a quorum, status requests and stale reads still need a token. etcd's clients
             # get none, because many of them never log in again.
-            if not access.is_current and (is_renewable or access.has_leader):
+            if not access.is_confirmed and (is_renewable or access.has_leader):
                 raise _unconfirmed()
         return self.issue(await self.check(name, password, caller), is_renewable=is_renewable)
 

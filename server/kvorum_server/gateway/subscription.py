@@ -30,7 +30,7 @@ PROGRESS_RETRY_SECONDS: Final = 0.01
 def has_current_replica(manager: ReplicaManager, group: int) -> bool:
     """Return whether this node has a replica of `group` that keeps up with its leader."""
     replica = manager.replicas.get(group)
-    if replica is None or (replica.is_outpaced and not replica.is_leader):
+    if replica is None or replica.is_slow_follower:
         return False
     return replica.is_current(manager.config.watch_lag_ms_max)
 

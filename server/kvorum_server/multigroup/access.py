@@ -41,7 +41,6 @@ from kvorum_server.auth.tokens import (
     token_end,
 )
 from kvorum_server.config import Config
-from kvorum_server.consensus.quorum import has_quorum
 from kvorum_server.events import Proposed, Queried
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.replica.replica import Replica
@@ -173,15 +172,10 @@ class Access:
     def is_confirmed_since(self, time: int) -> bool:
         """Return whether the accounts provably have every change committed before `time`."""
         replica = self._replicas.get(CATALOG_GROUP)
-        if replica is None:
-            return False
-        consensus = replica.consensus
-        if replica.is_leader and has_quorum(consensus.log.configuration, (consensus.replica,)):
-            return consensus.log.term_of(consensus.applied_index) == consensus.term
-        return consensus.fresh_at >= max(1, time)
+        return replica is not None and replica.is_confirmed_since(time)
 
     @property
-    def is_current(self) -> bool:
+    def is_confirmed(self) -> bool:
         """Whether the accounts and ``log_time`` are as recent as on any node with a quorum."""
         return self.is_confirmed_since(self._now - self.fresh_ms)
 
@@ -192,7 +186,7 @@ class Access:
         return replica is not None and replica.consensus.leader is not None
 
     def _if_current(self, rejection: Error) -> Error:
-        return rejection if self.is_current else unconfirmed(rejection.message)
+        return rejection if self.is_confirmed else unconfirmed(rejection.message)
 
     @property
     def log_time(self) -> int:
@@ -344,7 +338,7 @@ class Access:
             is_newer = identity.password_version > user.password_version
             # Below that level, a restore can lower the version.
             is_ordered = self._directory.level >= MONOTONIC_VERSIONS_LEVEL
-            if is_newer and (is_ordered or not self.is_current):
+            if is_newer and (is_ordered or not self.is_confirmed):
                 return unconfirmed(f"the login of {identity.name!r} used a newer password")
             reason = f"the password of {identity.name!r} has changed: log in again"
             return Error(code=UNAUTHENTICATED, message=reason)
@@ -396,7 +390,7 @@ class Access:
             self.config,
             user.name if user is not None and user.HasField("password") else "",
             # On a leader, the retry of a denied command could follow later ones of its batch.
-            replica.is_leader or self.is_current,
+            replica.is_leader or self.is_confirmed,
         )
 
     def _reads_only_old_data(self, request: Proposed | Queried, replica: Replica) -> bool:

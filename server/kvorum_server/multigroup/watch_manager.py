@@ -285,7 +285,7 @@ class WatchManager:
             return
         for group, watches in list(self._groups.items()):
             changes = self._changes(group)
-            if changes is None or self._is_isolated(group, now):
+            if changes is None or self._must_move_watches(group, now):
                 self._end(group, outbox)
             elif watches.members and not self._replicas[group].machine.unfinished:
                 self._advance(group, watches, changes, outbox)
@@ -328,14 +328,14 @@ class WatchManager:
             return None
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
-    def _is_isolated(self, group: GroupId, now: int) -> bool:
+    def _must_move_watches(self, group: GroupId, now: int) -> bool:
         """Return whether the replica was last known to be current more than
         ``watch_silence_ms_max`` ago, or has a slow disk. Its watches must then move, or their
         clients would conclude that nothing has changed.
         """
         lag_ms_max = self._config.watch_lag_ms_max
         replica = self._replicas[group]
-        if replica.is_outpaced and not replica.is_leader:
+        if replica.is_slow_follower:
             return True
         if group not in self._fresh_at:
             # Without a leader, other replicas may be no better, so watches get a full period.

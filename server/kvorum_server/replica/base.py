@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from kvorum_proto.command_pb2 import NOT_LEADER, Error, Result
 from kvorum_server.consensus.core import ConsensusCore
+from kvorum_server.consensus.quorum import has_quorum
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Transition
 from kvorum_server.replica.outbox import Outbox
@@ -94,12 +95,33 @@ class ReplicaBase:
         """Whether the state is still older than before the node's restart."""
         return self.applied[0] < self._commit_at_start
 
+    # --- Staleness ---
+    #
+    # Three predicates decide whether the applied state is recent enough:
+    #
+    # - `is_fresh` is a proof by a read round (see `consensus/freshness.py`). It needs no leader
+    #   now, and even a leader may lack it. Reads with a staleness bound require it.
+    # - `is_confirmed_since` is the same proof for a fixed time, but a leader that is a quorum alone
+    #   needs no round. A node requires it before it reports a password or a denial as final.
+    # - `is_current` is not a proof: it trusts a leader, which may have been deposed without knowing
+    #   it. It also requires leader contact, so it predicts that further changes will arrive.
+    #   Watches and the expiry of the node's accounts use it, and tolerate seconds of delay.
+    #
+    # The readiness probe uses `ConsensusCore.is_caught_up`, which ignores network delays and must
+    # not guard any data.
+
     def is_fresh(self, staleness_ms_max: int) -> bool:
-        """Return whether this replica was known to be up to date with the leader at some time in
-        the last `staleness_ms_max` milliseconds.
-        """
+        """Return whether the state provably has every write older than `staleness_ms_max`."""
         fresh_at = self.consensus.fresh_at
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
+
+    def is_confirmed_since(self, time: int) -> bool:
+        """Return whether the state provably has every write committed before `time`."""
+        consensus = self.consensus
+        if self.is_leader and has_quorum(consensus.log.configuration, (consensus.replica,)):
+            # An applied entry of its own term follows everything that earlier leaders committed.
+            return consensus.log.term_of(consensus.applied_index) == consensus.term
+        return consensus.fresh_at >= max(1, time)
 
     def is_current(self, staleness_ms_max: int) -> bool:
         """Return whether this replica leads, or has leader contact and :meth:`is_fresh`."""
@@ -107,6 +129,11 @@ class ReplicaBase:
         if consensus.rebuilding or not consensus.has_leader_contact:
             return False
         return self.is_leader or self.is_fresh(staleness_ms_max)
+
+    @property
+    def is_slow_follower(self) -> bool:
+        """Whether watches are better served by another replica, even if this one is current."""
+        return self.is_outpaced and not self.is_leader
 
     def log_time_before(self, milliseconds: int) -> int:
         """Estimate the value that the Raft group's clock had `milliseconds` ago. That clock
