@@ -18,7 +18,7 @@ from typing import TypeAlias
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest, WhoAmIResponse
-from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, PasswordHash, TokenRenewal, User
+from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, PasswordHash, User
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, verify_password
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_claim import claimed_user
@@ -197,10 +197,6 @@ class Logins:
         # then, for example after a cluster recovery.
         self._check_key()
         return self._access.issue(identity, self.token_seconds, is_renewable=is_renewable)
-
-    def take_renewals(self) -> list[TokenRenewal]:
-        """Return the due renewals of the tokens that were used since the last call."""
-        return self._access.take_renewals(self.token_seconds)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
         """Log in the client `caller` with the user name `name` and `password`. Return a copy of

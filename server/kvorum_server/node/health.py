@@ -200,6 +200,14 @@ class Health:
         return wanted
 
 
+def plaintext_alarm(manager: ReplicaManager) -> str | None:
+    """Return an alarm if auth is enabled but plaintext connections are accepted, or None."""
+    catalog = manager.directory.catalog
+    if manager.config.tls_plain != "accepted" or catalog is None or not catalog.accounts.enabled:
+        return None
+    return "accepts plaintext although auth is enabled: restart it without --tls-plain"
+
+
 class Absences:
     """Tracks how long each cluster member has been disconnected from this node. Time before this
     node started is not counted.

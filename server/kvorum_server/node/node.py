@@ -55,18 +55,18 @@ from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.audit_log import AuditLog
 from kvorum_server.node.certificates import Certificates
 from kvorum_server.node.cycle_collector import CycleCollector
-from kvorum_server.node.health import Absences, Health
+from kvorum_server.node.health import Health
 from kvorum_server.node.last_backups import LastBackups
 from kvorum_server.node.local_member import LocalMember, configured_peer_addresses
 from kvorum_server.node.log_checks import LogChecks
 from kvorum_server.node.logs import get_logger
 from kvorum_server.node.machine import ClockSteps
-from kvorum_server.node.node_core import NodeCore
+from kvorum_server.node.node_core import HOUSEKEEPING_SECONDS, NodeCore
 from kvorum_server.node.routes import Server, download, shared_handlers, tls_policy_of
 from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import open_directory, record_corruption
-from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
+from kvorum_server.node.status import backup_header, node_status
 from kvorum_server.node.worker import Readers, Worker
 from kvorum_server.peers.peer_connections import PeerConnections
 from kvorum_server.storage.data_directory import DirectoryMonitor, OpenLog, must_join
@@ -80,11 +80,6 @@ from kvorum_server.transport.node_tls import NodeDialler, open_tls
 from kvorum_server.transport.open_files import FileBudget
 from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from kvorum_server.types import NodeId
-
-DIRECTORY_SECONDS = 0.9
-"""The minimum time between checks that the data directory is still in place. It is just under 1, so
-that each wake-up of an idle node runs the check.
-"""
 
 HEALTH_SECONDS = 0.15
 """The minimum number of seconds between two periodic checks of the node's readiness."""
@@ -108,9 +103,8 @@ class Node:
         self._stopped: asyncio.Future[int]
         self._handover: asyncio.Task[None] | None = None
         self._alarm: asyncio.TimerHandle | None = None
-        self._health_at = self._directory_at = 0.0
+        self._health_at = self._machine_checked_at = 0.0
         self._revoked: object = None
-        self._plaintext_alarm: str | None = None
 
     # --- Startup ---
 
@@ -155,6 +149,7 @@ class Node:
                 member=member,
                 driver=self,
                 log=self._log,
+                backups=LastBackups(self.config.data),
             )
             self._peers.streams = self.core.peers
             resources.callback(self._stop_ticking)
@@ -231,8 +226,6 @@ class Node:
     async def _serve(self, resources: contextlib.ExitStack) -> Server:
         """Start the listeners and the tick timer."""
         core, manager = self.core, self.core.manager
-        self.absences = Absences(self._loop.time())
-        self.last_backups = LastBackups(self.config.data)
         self._cycle_collector = CycleCollector()
         self._log_checks = LogChecks(
             core.wal, core.log_writer, manager.replicas, self.read_log, self._log, self._loop.time()
@@ -242,8 +235,8 @@ class Node:
         manager.node_using = self._node_using
         self._activity = ActivityLog(self._instruments, self._loop.time())
         write_audit = self._open_audit_log(resources)
-        guard, logins = CallGuard(manager.access, write_audit), Logins(manager.access, write_audit)
-        self._logins = logins
+        guard = CallGuard(manager.access, write_audit)
+        logins = Logins(manager.access, write_audit)
         tasks = Tasks(lambda error: self._log.error("call failed", reason=repr(error)))
         core.clients.streams_max = FileBudget.of(self.config).client_streams(self.config)
         self.gateway = Gateway(core, guard=guard, dial=self._dialler.open, tasks=tasks)
@@ -281,7 +274,7 @@ class Node:
             self._loop.add_signal_handler(name, self.begin_stop)
         core.start(boot_time())
         self._guard(self._check_health)
-        self._guard(self._check_directory)
+        self._guard(self._check_machine)
         self._warn_about_performance()
         self._log.info("serving", address=self.config.listen, identity=f"{manager.identity:016x}")
         return server
@@ -298,7 +291,7 @@ class Node:
             config=self.config,
             header=lambda: backup_header(manager, self.version),
             view=manager.view,
-            complete=lambda group: self.last_backups.note(group, time.time()),
+            complete=lambda group: core.backups.note(group, time.time()),
             fail=self._fail,
             recheck=lambda call: manager.access.check_revocation(
                 call.caller.names.user, call.caller.token, "backup"
@@ -561,8 +554,8 @@ class Node:
         now = self._loop.time()
         if now - self._health_at >= HEALTH_SECONDS:
             self._check_health()
-        if now - self._directory_at >= DIRECTORY_SECONDS:
-            self._check_directory()
+        if now - self._machine_checked_at >= HOUSEKEEPING_SECONDS:
+            self._check_machine()
 
     def _check_health(self) -> None:
         now = self._health_at = self._loop.time()
@@ -577,22 +570,17 @@ class Node:
             self._check_health()
         return self._health.checks()
 
-    def _check_directory(self) -> None:
-        now = self._directory_at = self._loop.time()
+    def _check_machine(self) -> None:
+        """Check the real files, sockets, memory and clock. Other periodic work belongs in
+        ``NodeCore``, where the simulator runs it.
+        """
+        now = self._machine_checked_at = self._loop.time()
         self._directory_monitor.check()
         self._log_checks.start_if_due(now)
         self._rejections.log_new(self._log, now)
         self._cycle_collector.collect_if_due(self._server.unfreed)
-        manager = self.core.manager
-        self.absences.update(manager.peers, now)
-        manager.record_backups(self.last_backups.unrecorded(manager.directory.catalog, time.time()))
-        manager.renew_tokens(self._logins.take_renewals())
         if step := self.clock_steps.check(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))
-        alarm = plaintext_alarm(manager, self.config)
-        if alarm and not self._plaintext_alarm:
-            self._log.warning("plaintext accepted", reason=alarm)
-        self._plaintext_alarm = alarm
 
     def sync(self, done: Callable[[], None]) -> None:
         """Sync the write-ahead log to disk in a background thread, then call `done()`."""
@@ -633,11 +621,6 @@ class Node:
         self._peers.dial(address)
 
     # --- Status ---
-
-    @property
-    def now(self) -> float:
-        """The event loop's time."""
-        return self._loop.time()
 
     @property
     def uptime_seconds(self) -> float:

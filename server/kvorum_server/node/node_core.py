@@ -33,6 +33,8 @@ from kvorum_server.events import (
 )
 from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.node.backup_times import BackupTimes
+from kvorum_server.node.health import Absences, plaintext_alarm
 from kvorum_server.node.leaderless import LeaderlessGroups
 from kvorum_server.node.local_member import LocalMember
 from kvorum_server.node.log_reads import LogReads
@@ -62,6 +64,11 @@ ADDRESS_GRACE_TICKS = 10 * SECOND_TICKS
 """The number of ticks after startup during which this node does not take over an address that is
 registered for another member. This gives that member time to connect and show that it still uses
 the address.
+"""
+
+HOUSEKEEPING_SECONDS = 0.9
+"""The minimum interval of the periodic work that must not depend on ``tick_ms``. It is just under
+1, so that each wake-up of an idle node runs the work.
 """
 
 HELLO_TICKS = 8
@@ -142,12 +149,19 @@ class NodeCore:
         member: LocalMember,
         driver: Driver,
         log: OperatorLog,
+        backups: BackupTimes | None = None,
     ) -> None:
         self.config = config
         self.manager = manager
         self.engine = engine
         self.wal = wal
         self.member = member
+        self.backups = BackupTimes() if backups is None else backups
+        self.absences = Absences(0.0)
+        self._housekeeping_at = 0.0
+        self._wall_us = 0
+        """The Unix time of the last turn."""
+        self._had_plaintext_alarm = False
         self._disk = disk
         self._driver = driver
         self._log = log
@@ -197,6 +211,7 @@ class NodeCore:
 
         If this node is the only initial node, create the cluster immediately.
         """
+        self.absences = Absences(now)
         self.tick_clock.next_at = now
         self._wake_when_due()
         if self.manager.bootstrap is None and not self.member.joins and not self.member.contacts(0):
@@ -245,6 +260,7 @@ class NodeCore:
         is the seconds since the turn was scheduled, and `wall_us` the Unix time.
         """
         self._turn_is_due = False
+        self._wall_us = wall_us
         self._count_skipped_ticks(now)
         events, self._inbox = self._inbox, []
         effects = self.manager.turn(int(now * 1000), events, now, waited, wall_us)
@@ -409,8 +425,22 @@ class NodeCore:
         if self.manager.has_bootstrapped and not self._has_announced:
             self._has_announced = True
             self.peers.announce()
+        if now >= self._housekeeping_at:
+            self._housekeeping_at = now + HOUSEKEEPING_SECONDS
+            self._run_housekeeping(now)
         self._checked_at = self._ticks
         self._ticks += 1
+
+    def _run_housekeeping(self, now: float) -> None:
+        manager = self.manager
+        self.absences.update(manager.peers, now)
+        unrecorded = self.backups.unrecorded(manager.directory.catalog, self._wall_us / 1e6)
+        manager.record_backups(unrecorded)
+        manager.renew_tokens(manager.access.take_renewals(self.config.token_lifetime_ms // 1000))
+        alarm = plaintext_alarm(manager)
+        if alarm is not None and not self._had_plaintext_alarm:
+            self._log.warning("plaintext accepted", reason=alarm)
+        self._had_plaintext_alarm = alarm is not None
 
     def _log_quota(self) -> None:
         space = self.manager.space

@@ -10,6 +10,7 @@ import time
 from typing import TYPE_CHECKING
 
 from kvorum_proto.backup_pb2 import BackupHeader
+from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import (
     GroupStatus,
     LimitUsage,
@@ -20,14 +21,14 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_server.cluster_limits import CLUSTER_SETTINGS, limits_of
 from kvorum_server.compilation import is_compiled
-from kvorum_server.config import UINT64_MAX, Config
+from kvorum_server.config import UINT32_MAX, UINT64_MAX
 from kvorum_server.consensus.quorum import election_quorum, spare_voters, survives, write_quorum
 from kvorum_server.consensus.ready import Status
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.multigroup.fitness import Fitness
 from kvorum_server.multigroup.leadership import reachable
 from kvorum_server.multigroup.raised_limits import highest_limits
-from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS
+from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS, plaintext_alarm
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from kvorum_server.node.node import Node
 
 IS_COMPILED = is_compiled()
-UINT32_MAX = (1 << 32) - 1
 PAGE_BYTES = resource.getpagesize()
 
 
@@ -60,7 +60,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
                 manager.directory.name_of(manager.directory.leader_of(group))
                 if replica.consensus.has_leader_contact
                 else "",
-                node.last_backups.latest(group, manager.directory.catalog, time.time()),
+                core.backups.latest(group, manager.directory.catalog, time.time()),
                 manager.fitness,
             )
             for group, replica in sorted(manager.replicas.items())
@@ -164,23 +164,17 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
     if catalog is not None:
         status.auth_enabled = catalog.accounts.enabled
         status.administrators = catalog.accounts.administrators
-    if alarm := plaintext_alarm(node.core.manager, node.config):
+    if alarm := plaintext_alarm(node.core.manager):
         status.alarms.append(alarm)
-
-
-def plaintext_alarm(manager: "ReplicaManager", config: Config) -> str | None:
-    """Return an alarm if auth is enabled but plaintext connections are accepted, or None."""
-    catalog = manager.directory.catalog
-    if config.tls_plain != "accepted" or catalog is None or not catalog.accounts.enabled:
-        return None
-    return "accepts plaintext although auth is enabled: restart it without --tls-plain"
 
 
 def member_statuses(node: "Node") -> list[MemberStatus]:
     """Return the status of all cluster members, followed by the nodes that an operator has added
     but that have not joined yet.
     """
-    manager, round_trips, now = node.core.manager, node.round_trips(), node.now
+    manager = node.core.manager
+    round_trips = node.round_trips()
+    now = boot_time()
     catalog = manager.directory.catalog
     if catalog is None:
         return []
@@ -197,7 +191,7 @@ def member_statuses(node: "Node") -> list[MemberStatus]:
             weight=member.weight,
             silent_seconds=0.0
             if member.identity in present
-            else node.absences.silent_seconds(member.identity, now),
+            else node.core.absences.silent_seconds(member.identity, now),
             round_trip_ms=1000 * round_trips.get(member.identity, 0.0),
         )
         for member in catalog.members()

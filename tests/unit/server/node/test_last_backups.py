@@ -13,7 +13,8 @@ from kvorum_proto.command_pb2 import INVALID_REQUEST, RecordBackup, Submission
 from kvorum_proto.levels import BACKUP_TIMES_LEVEL
 from kvorum_server.events import Proposed
 from kvorum_server.multigroup.membership import REPORT_TICKS
-from kvorum_server.node.last_backups import BACKUPS_FILE, CORRECTION_SECONDS, LastBackups
+from kvorum_server.node.backup_times import CORRECTION_SECONDS
+from kvorum_server.node.last_backups import BACKUPS_FILE, LastBackups
 from kvorum_server.types import CATALOG_GROUP
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
