@@ -25,14 +25,10 @@ TEXT_BYTES_MAX, ITEMS_MAX = 512, 10
 
 
 class AuditLog:
-    """Writes audit records to a file from a background thread. The callback ``failed`` is called
-    with the reason when writes start to fail.
-    """
+    """Appends to the file `path`. `failed` receives the reason when writes start to fail."""
 
     def __init__(self, path: Path, node: str, failed: Callable[[str], object]) -> None:
-        """Open the audit log file `path` and start the writer thread. Raise StorageError if the
-        file is not writable.
-        """
+        """Open the file and start the writer thread. Raise StorageError on failure."""
         self._path = path
         self._node = node
         self._failed = failed
@@ -63,12 +59,11 @@ class AuditLog:
         reason: str = "",
         via: str = "",
     ) -> None:
-        """Queue one record for the audit log file. `via` is the address of the node that forwarded
-        the audited request, if any.
-        """
+        """Queue one record. `via` is the address of the node that forwarded the request."""
         fields = {"user": user, "address": address, "via": via, "act": act, "about": about}
         fields |= {"outcome": outcome, "reason": reason}
-        if outcome == "refused":  # the sender needs no credentials
+        # A client without credentials can cause a rejection, so it must not control the size.
+        if outcome == "refused":
             fields = {name: _clipped(value) for name, value in fields.items()}
         line = self._line(**fields)
         with self._changed:
@@ -85,7 +80,7 @@ class AuditLog:
         return json.dumps({"at": at, "node": self._node, **known}, ensure_ascii=False) + "\n"
 
     def close(self) -> None:
-        """Write the queued audit records to the file, and stop the writer thread."""
+        """Write the queued records, and stop the writer thread."""
         with self._changed:
             self._is_closed = True
             self._changed.notify()
@@ -98,7 +93,8 @@ class AuditLog:
             # Write all queued lines together: each system call must wait for the GIL afterwards.
             with self._changed:
                 self._changed.wait_for(lambda: self._lines or self._is_closed)
-                lines, self._lines, self._waiting = self._lines, [], 0
+                lines, self._lines = self._lines, []
+                self._waiting = 0
                 lost = self.lost - self._reported_lost
             if not lines:
                 break
@@ -145,9 +141,12 @@ class AuditLog:
 def _clipped(value: object) -> object:
     """Return `value` with its long strings and lists truncated, each ending in "..."."""
     if isinstance(value, dict):
-        return {name: _clipped(one) for name, one in value.items()}
+        return {name: _clipped(field) for name, field in value.items()}
     if isinstance(value, list):
-        return [*map(_clipped, value[:ITEMS_MAX]), *["..."] * (len(value) > ITEMS_MAX)]
+        items = [_clipped(item) for item in value[:ITEMS_MAX]]
+        if len(value) > ITEMS_MAX:
+            items.append("...")
+        return items
     if not isinstance(value, str):
         return value
     text = value[:TEXT_BYTES_MAX]

@@ -24,15 +24,13 @@ writes does not remove its node from a load balancer.
 """
 
 LEADERLESS_SECONDS = 60.0
-"""The number of seconds that the readiness probe waits for a lagging replica that has no leader.
-After this time, the probe ignores the replica's lag.
-"""
+"""The readiness probe ignores the lag of a replica that has had no leader for this long."""
 
 HUNG_DISK = "disk hangs: syncs of the log do not complete; repair the disk or replace the node"
 STALE_ACCOUNTS = "accounts are stale: requests are rejected until the catalog's leader is reachable"
 
 
-class CatchUp:
+class LagTracker:
     """Tracks which replicas of a node are too far behind their leaders for the node to be ready.
 
     A new replica counts as behind until it is within `lag_seconds_max` of its leader. It counts as
@@ -47,10 +45,9 @@ class CatchUp:
         self.behind: set[GroupId] = set()
 
     def update(self, replicas: Mapping[GroupId, Replica], now: float) -> None:
-        """Recompute ``behind``, the set of Raft groups whose replica on this node lags too far
-        behind its leader. `replicas` are the replicas to track, and `now` is the monotonic time.
-        """
-        caught_up_at, contact_at = {}, {}
+        """Recompute ``behind`` for `replicas` at the monotonic time `now`."""
+        caught_up_at = {}
+        contact_at = {}
         for group, replica in replicas.items():
             has_contact = replica.consensus.has_leader_contact
             previous = self._caught_up_at.get(group)
@@ -62,17 +59,14 @@ class CatchUp:
                 caught_up_at[group] = previous
             else:
                 contact_at[group] = now if has_contact else self._contact_at.get(group, now)
-        self._caught_up_at, self._contact_at = caught_up_at, contact_at
+        self._caught_up_at = caught_up_at
+        self._contact_at = contact_at
         # One partition without a quorum must not keep a restarted node out of service.
         self.behind = {group for group, at in contact_at.items() if now - at <= LEADERLESS_SECONDS}
 
 
 class Health:
-    """Tracks whether a node is ready to serve clients. The node calls :meth:`update` periodically.
-
-    The constructor argument `joins` is a function that returns whether the node is joining an
-    existing cluster.
-    """
+    """Tracks whether a node is ready. `joins` returns whether it is joining a running cluster."""
 
     def __init__(self, manager: ReplicaManager, joins: Callable[[], bool]) -> None:
         config = manager.config
@@ -82,23 +76,16 @@ class Health:
         self._leader_seen_at: float | None = None
         self._has_recent_leader = False
         # Long election timeouts imply rare heartbeats, which report the lag of an idle replica.
-        self._catch_up = CatchUp(max(CAUGHT_UP_SECONDS, self._grace_seconds))
+        self._lag = LagTracker(max(CAUGHT_UP_SECONDS, self._grace_seconds))
         self._has_served = False
-        """Whether this node has ever been ready while it held a replica of a data partition. It is
-        reset by a restart.
-        """
+        """Whether this process has ever been ready while it held a replica of a partition."""
         self.is_stopping = False
         """Set when a shutdown begins, which is before the replicas learn of it."""
         self._placed: tuple[CatalogMachine | None, int, set[GroupId]] = (None, 0, set())
-        """A cache of the Raft groups that the cluster's metadata assigns to this node. The tuple is
-        (metadata, its applied log index, groups); the first two items show whether the cache is
-        current.
-        """
+        """The groups that the catalog places on this node: (catalog, applied index, groups)."""
 
     def update(self, now: float) -> bool:
-        """Record this node's contact with leaders and its replication lag. Return whether the node
-        is ready. `now` is the monotonic time in seconds.
-        """
+        """Record leader contact and lag at the monotonic time `now`, and return the readiness."""
         if self._has_leader():
             self._leader_seen_at = now
         self._has_recent_leader = (
@@ -107,18 +94,18 @@ class Health:
         # A node that was isolated may have missed writes, so it must catch up again.
         required = self._required() if self._has_recent_leader else set()
         replicas = self._manager.replicas
-        self._catch_up.update({group: replicas[group] for group in required & replicas.keys()}, now)
+        self._lag.update({group: replicas[group] for group in required & replicas.keys()}, now)
         is_ready = not any(check.fails_probe for check in self.checks())
-        self._has_served |= is_ready and bool(required - {CATALOG_GROUP})
+        if is_ready and required - {CATALOG_GROUP}:
+            self._has_served = True
         return is_ready
 
     def _has_leader(self) -> bool:
-        """Return whether any partition replica on this node is in contact with a leader. If the
-        node has no partitions, check its replica of the catalog (the cluster's metadata) instead.
-        One partition without a quorum must not take the node out of service.
+        """Return whether any partition, or the catalog on a node without partitions, has leader
+        contact. One partition without a quorum must not take the node out of service.
         """
         replicas = self._manager.replicas
-        partitions = (one for group, one in replicas.items() if group != CATALOG_GROUP)
+        partitions = (replica for group, replica in replicas.items() if group != CATALOG_GROUP)
         if any(replica.consensus.has_leader_contact for replica in partitions):
             return True
         catalog = replicas.get(CATALOG_GROUP)
@@ -150,18 +137,13 @@ class Health:
         if manager.was_removed:
             return "removed from the cluster"
         if manager.bootstrap is None:
-            others = (
-                "to be added with `kvorum member add`"
-                if self._joins()
-                else "for the other initial nodes"
-            )
-            return f"waiting {others}"
+            if self._joins():
+                return "waiting to be added with `kvorum member add`"
+            return "waiting for the other initial nodes"
         return ""
 
     def _incomplete(self) -> Iterator[str]:
-        """Yield a readiness failure message for each Raft group that is assigned to this node but
-        whose data is missing or outdated.
-        """
+        """Yield a message for each required group whose data is missing or outdated."""
         replicas = self._manager.replicas
         missing = {
             group
@@ -173,18 +155,18 @@ class Health:
             yield f"group {group} has not received its data yet"
         # Leaders stop replicating to a full disk, so its replicas cannot catch up.
         if not self._manager.disk_full:
-            for group in sorted(self._catch_up.behind - missing):
+            for group in sorted(self._lag.behind - missing):
                 yield f"group {group} has not caught up with its leader yet"
 
     def _required(self) -> set[GroupId]:
-        """Return the Raft groups whose data this node must have to be ready."""
+        """Return the groups whose data this node must have to be ready."""
         replicas = self._manager.replicas
         if not self._has_served:
-            return self._wanted() | replicas.keys()
+            return self._placed_groups() | replicas.keys()
         # Rebalancing can move partitions to all nodes concurrently. They must stay ready meanwhile.
         return {group for group, replica in replicas.items() if replica.consensus.is_voter()}
 
-    def _wanted(self) -> set[GroupId]:
+    def _placed_groups(self) -> set[GroupId]:
         catalog = self._manager.directory.catalog
         if catalog is None:
             return set()
@@ -218,9 +200,7 @@ class Absences:
         self._started_at = now
 
     def update(self, connected: Collection[NodeId], now: float) -> None:
-        """Set the last-seen time of each cluster member in `connected` to `now`. `connected` holds
-        the members that are currently connected to this node.
-        """
+        """Record that the members in `connected` were seen at `now`."""
         for identity in connected:
             self._seen_at[identity] = now
 

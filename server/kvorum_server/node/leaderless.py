@@ -28,15 +28,14 @@ class LeaderlessGroups:
         self._warned_at = float("-inf")
 
     def check(self, now: float) -> None:
-        """Log a warning while any Raft group has no leader, and log its recovery. Called
-        periodically.
-        """
+        """Log the warning or the recovery, if one is due."""
         replicas = self._manager.replicas.items()
         missing = [group for group, replica in replicas if not replica.consensus.has_leader_contact]
         self._since = {group: self._since.get(group, now) for group in missing}
         late = [group for group in missing if now - self._since[group] > self._grace_seconds]
         if late and now - self._warned_at >= REPEAT_SECONDS:
-            self._has_warned, self._warned_at = True, now
+            self._has_warned = True
+            self._warned_at = now
             absent = self._peers.without_stream(self._manager.directory.contacts())
             self._log.warning(
                 "no leader",

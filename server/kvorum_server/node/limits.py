@@ -23,29 +23,20 @@ from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADER_MARGIN_BYTES = 64 * KIB
-"""A margin, in bytes, for the headers of messages and log entries. For example, ``log_bytes_max``
-must exceed the size of the largest log entry by this margin.
-"""
+"""The space for the headers of a message or a log entry."""
 
 TTL_MS_MAX = 1 << 62
-"""The longest lease TTL that can be configured, in milliseconds. A lease's expiry time is the
-current time plus the TTL and must fit in 63 bits, so each of the two gets half of that range.
-"""
+"""A lease's expiry is the log time plus its TTL and must fit in 63 bits, so each gets half."""
 
 TIMEOUT_TICKS_ASSUMED = 20
-"""The longest election timeout, in ticks, that is assumed when the upper bound of the ``tick_ms``
-option is computed.
-
-``tick_ms`` needs a bound because the node's status reports the election timeout as a 32-bit number
-of milliseconds.
+"""The election timeout from which the bound of ``tick_ms`` is computed. The status reports that
+timeout as a 32-bit number of milliseconds.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class LargestMessages:
-    """The maximum size in bytes of one message to a peer (``of_nodes``) and to a client
-    (``of_clients``).
-    """
+    """The maximum size in bytes of one message to a peer and to a client."""
 
     # Messages are batched into frames, and a frame accepts more messages until it reaches its
     # target size, FRAME_BYTES_MAX. The last message can therefore follow almost that many bytes,
@@ -56,10 +47,7 @@ class LargestMessages:
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """A minimum or maximum for one server option, computed from the values of other options.
-
-    ``of`` is the function that computes the limit. ``reason`` explains why the limit is needed.
-    """
+    """A minimum or maximum for one option, which ``of`` computes from the other options."""
 
     option: str
     of: Callable[[Config, LargestMessages], int]
@@ -103,8 +91,7 @@ FORMAT_BOUNDS = (
     Bound("heartbeat_ticks", lambda config, _: (UINT32_MAX // config.tick_ms - 1) // 2, _IN_STATUS),
     Bound("election_ticks_min", lambda config, _: UINT32_MAX // config.tick_ms, _IN_STATUS),
 )
-"""The upper bounds of the options whose values must fit in a storage or message format, such as a
-32-bit field. An option that exceeds its bound is lowered to that bound.
+"""The maxima of the options that must fit in a field of a stored format or a message.
 
 The order matters: ``tick_ms`` must be lowered before the bounds that depend on it are computed.
 """
@@ -167,8 +154,7 @@ AT_LEAST = (
 
 
 def make_consistent(config: Config) -> tuple[Config, list[str]]:
-    """Return a copy of `config` in which no limit conflicts with another, and a message for each
-    value that was changed.
+    """Return `config` without conflicting limits, and a message for each changed value.
 
     >>> config, notes = make_consistent(Config(append_bytes_max=1 << 26))
     >>> config.append_bytes_max >> 20, notes[0].partition(",")[0]
@@ -185,15 +171,14 @@ def clamp(
     nearest: Callable[[int, int], int],
     largest: LargestMessages = LargestMessages(),
 ) -> tuple[Config, list[str]]:
-    """Adjust the server options in `config` so that none violates its limit. Return the new config
-    and one message per changed value.
+    """Apply `bounds` in order, and return the new config and a message for each changed value.
 
-    `bounds` lists the limits, which are applied in order. `nearest` must be the built-in ``min``
-    for upper limits, or ``max`` for lower limits.
+    `nearest` is ``min`` for upper bounds and ``max`` for lower bounds.
     """
     notes = []
     for bound in bounds:
-        name, configured = bound.option, getattr(config, bound.option)
+        name = bound.option
+        configured = getattr(config, name)
         value = nearest(configured, bound.of(config, largest))
         if value != configured:
             change: dict[str, Any] = {name: value}

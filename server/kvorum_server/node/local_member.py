@@ -2,8 +2,8 @@
 
 Information about the cluster comes from three sources, in order of precedence:
 
-1. The *catalog*, the Raft group that stores the cluster's current metadata.
-2. The *bootstrap record*, which holds the members and settings that the cluster was created with.
+1. The catalog.
+2. The bootstrap record.
 3. The node's startup options.
 """
 
@@ -33,9 +33,7 @@ from kvorum_server.types import Contact, NodeId
 
 
 class LocalMember:
-    """This node's view of its own cluster membership, including its address and its peers.
-    ``random_bits`` generates the random ids of this process and of a new cluster.
-    """
+    """This node's address and peers. `random_bits` generates the ids of a process and a cluster."""
 
     def __init__(
         self,
@@ -81,25 +79,21 @@ class LocalMember:
             )
 
     def check_options(self) -> None:
-        """Raise ConfigError if the server options contradict the cluster or node name stored in the
-        data directory.
-        """
-        manager, bootstrap = self._manager, self._manager.bootstrap
+        """Raise ConfigError if the options contradict the data directory."""
+        manager = self._manager
+        bootstrap = manager.bootstrap
         if bootstrap is not None:
             initial_names = {member.identity: member.name for member in bootstrap.members}
             own = manager.directory.name_of(manager.identity) or initial_names.get(manager.identity)
-            text = None if self.joins else self._initial_cluster
-            check_restart(self._config, text, bootstrap, own or "")
+            initial_cluster = None if self.joins else self._initial_cluster
+            check_restart(self._config, initial_cluster, bootstrap, own or "")
         elif not self.joins:
             check_first_start(self._config, self._initial_cluster)
 
     # --- Used by peer streams ---
 
     def introduction(self) -> LocalNode:
-        """Return the information about this node that it sends to each peer when they connect: its
-        name, id, cluster and so on. The node also compares each peer's handshake with this
-        information.
-        """
+        """Return this node's side of the peer handshake."""
         config, manager = self._config, self._manager
         directory = manager.directory
         catalog = directory.catalog
@@ -126,7 +120,7 @@ class LocalMember:
             expected=frozenset(roster.expected if roster else ()),
             removed=frozenset(roster.removed if roster else ()),
             removed_names=frozenset(
-                one.name for one in (roster.removed.values() if roster else ())
+                member.name for member in (roster.removed.values() if roster else ())
             ),
             level=directory.level,
             accepts_plaintext=config.accepts_plaintext,
@@ -150,50 +144,57 @@ class LocalMember:
         """Return the members to connect to, once for each possible address. If the `connected`
         peers are too few for a majority, include the addresses in the options.
         """
-        manager, bootstrap = self._manager, self._manager.bootstrap
-        known = manager.directory.contacts()
+        known = self._manager.directory.contacts()
         if not known:
-            # This node has no metadata yet. Use the `--join` addresses and the members that the
-            # cluster was created with. If there are neither, use `--initial-cluster`.
-            known = tuple(Contact(address) for address in self.joins)
-            if bootstrap is not None:
-                named = bootstrap.members
-                known += tuple(Contact(one.address, one.name, one.identity) for one in named)
-            elif not known and self._initial_cluster is not None:
-                members = self._initial_cluster.members
-                known = tuple(Contact(address, name) for name, address in members)
+            known = self._contacts_without_catalog()
         else:
             identities = {contact.name: contact.identity for contact in known}
             if 2 * (connected + 1) <= len(known):
                 # This node cannot reach a majority, so try every address in the server options.
                 # All members may have moved and then moved back to those addresses.
-                text = self._initial_cluster.members if self._initial_cluster else ()
-                old = _members_at(text, identities)
+                configured = self._initial_cluster.members if self._initial_cluster else ()
+                old = _members_at(configured, identities)
                 known = (*old, *known, *map(Contact, self.joins))
             # Add the addresses in `initial_cluster` that were edited after the cluster was created.
             known += _members_at(self._moved.items(), identities)
             known += self._swapped_contacts(known)
-        return [
-            contact
-            for contact in known
-            if contact.identity != manager.identity
-            and (contact.identity or contact.name != self._config.name)
-            and contact.address != self._config.listen
-            and (contact.name or contact.address != self._config.advertise)
-        ]
+        return [contact for contact in known if not self._is_this_node(contact)]
+
+    def _contacts_without_catalog(self) -> tuple[Contact, ...]:
+        bootstrap = self._manager.bootstrap
+        known = tuple(Contact(address) for address in self.joins)
+        if bootstrap is not None:
+            return known + tuple(
+                Contact(member.address, member.name, member.identity)
+                for member in bootstrap.members
+            )
+        if known or self._initial_cluster is None:
+            return known
+        return tuple(Contact(address, name) for name, address in self._initial_cluster.members)
+
+    def _is_this_node(self, contact: Contact) -> bool:
+        config = self._config
+        if contact.identity == self._manager.identity or contact.address == config.listen:
+            return True
+        # A contact from the options has no identity, and one from `--join` has no name either.
+        if not contact.identity and contact.name == config.name:
+            return True
+        return not contact.name and contact.address == config.advertise
 
     def _swapped_contacts(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
         """Return this node's old address as a contact for any `known` member whose stored address
         this node now listens on, in case the two have swapped.
         """
-        own = next((one.address for one in known if one.identity == self._manager.identity), "")
+        own_address = next(
+            (contact.address for contact in known if contact.identity == self._manager.identity), ""
+        )
         listen_address = self._config.listen
         return tuple(
-            Contact(own, one.name, one.identity)
-            for one in known
-            if one.address == listen_address
-            and own not in ("", listen_address)
-            and one.identity != self._manager.identity
+            Contact(own_address, contact.name, contact.identity)
+            for contact in known
+            if contact.address == listen_address
+            and own_address not in ("", listen_address)
+            and contact.identity != self._manager.identity
         )
 
     @property
@@ -211,9 +212,6 @@ class LocalMember:
 
     @property
     def _is_bootstrapper(self) -> bool:
-        """Whether this node is responsible for creating the new cluster. Exactly one initial node
-        has this task: it stores the cluster's first member list and settings.
-        """
         named = None if self.joins else self._initial_cluster
         return named is not None and self._config.name == named.bootstrapper
 
@@ -223,8 +221,9 @@ class LocalMember:
         """
         if self._initial_cluster is None or not self._is_bootstrapper or self._has_made_bootstrap:
             return None
-        config, members = self._config, self._initial_cluster.members
-        if not {name for name, _ in members} - {config.name} <= set(fresh):
+        config = self._config
+        members = self._initial_cluster.members
+        if any(name != config.name and name not in fresh for name, _ in members):
             return None
         self._has_made_bootstrap = True
         hellos = {**fresh, config.name: self.introduction().hello()}
@@ -257,9 +256,7 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 def _members_at(
     named_addresses: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
-    """Convert (node name, address) pairs to ``Contact`` objects, which describe peers to connect
-    to. Skip the names that have no node id in `identities`.
-    """
+    """Return a contact for each (name, address) whose name is in `identities`."""
     return tuple(
         Contact(address, name, identities[name])
         for name, address in named_addresses

@@ -55,9 +55,7 @@ class LogWriter:
         """Whether the log has preallocated space for its next writes."""
 
     def put(self, write: Write) -> None:
-        """Queue a batch of records for the write-ahead log. The batch is appended immediately
-        unless a disk sync is in flight.
-        """
+        """Queue `write`. It is appended immediately unless a sync is in flight."""
         self._writes.append(write)
         if not self._is_syncing:
             self._write()
@@ -81,9 +79,10 @@ class LogWriter:
             self._when_current = None
 
     def tick(self, now: float) -> None:
-        """Retry the appends that found the disk full, or claim and probe an idle log."""
+        """Retry the appends that found the disk full, or write a claim or probe if idle."""
         if self._was_busy:
-            self._was_busy, self._busy_at = False, now
+            self._was_busy = False
+            self._busy_at = now
         if self._is_syncing:
             self._running_ticks += 1
             return
@@ -116,9 +115,7 @@ class LogWriter:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether the write-ahead log has no work left. No write or sync is pending, and the log
-        already contains a marker of how far it has been synced to disk.
-        """
+        """Whether no write or sync is pending, and a claim covers the last write."""
         return self._has_claimed and not (self._is_syncing or self._writes)
 
     def _write(self) -> None:
@@ -134,13 +131,15 @@ class LogWriter:
                 return
         if count == len(self._writes) and self.has_reserve:
             self._run_when_current()
-        self._was_busy, self._has_claimed = True, False
-        self._sync([self._writes.popleft().number for _ in range(count)][-1])
+        self._was_busy = True
+        self._has_claimed = False
+        newest = self._writes[count - 1].number
+        for _ in range(count):
+            self._writes.popleft()
+        self._sync(newest)
 
     def _append(self, count: int) -> None:
-        """Append the oldest `count` queued writes to the write-ahead log. If the disk is full,
-        raise NoSpaceLeft and append none of them.
-        """
+        """Append the oldest `count` writes, or raise NoSpaceLeft and append none of them."""
         oldest = itertools.islice(self._writes, count)
         self._wal.append([record for write in oldest for record in write.records])
 
@@ -152,7 +151,8 @@ class LogWriter:
         self._is_syncing = False
         # Measure again immediately after an outlier, so that it does not count for long.
         self._probe_at = 0.0 if self._running_ticks > 2 * self._last_ticks + 2 else None
-        self._last_ticks, self._running_ticks = self._running_ticks, 0
+        self._last_ticks = self._running_ticks
+        self._running_ticks = 0
         self.has_reserve = self._wal.reserve_ok
         if newest is not None:
             self.durable = newest

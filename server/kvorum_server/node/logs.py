@@ -20,9 +20,7 @@ get_logger = structlog.get_logger
 _ESCAPES = {
     code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n"
 }
-"""A ``str.translate`` table that maps each control character, except tab and newline, to its
-hexadecimal escape sequence. It is used for text logs, but not for JSON logs.
-"""
+"""Maps each control character, except tab and newline, to its escape sequence in text logs."""
 
 
 def _escape_control_characters(

@@ -4,14 +4,11 @@ import os
 import resource
 
 STEP_SECONDS = 0.5
-"""The smallest jump of the system time, in seconds, that is reported. Jumps are measured against a
-monotonic clock.
-"""
+"""The smallest jump that is reported."""
 
 
 class ClockSteps:
-    """Counts sudden jumps of the system time (the wall clock) by comparing it with a monotonic
-    clock.
+    """Counts jumps of the wall clock by comparing it with a monotonic clock.
 
     The node does not depend on the wall clock, but certificates, logs, backups and the times of
     revisions do.
@@ -22,8 +19,7 @@ class ClockSteps:
         self.count = 0
 
     def check(self, wall: float, monotonic: float) -> float:
-        """Return the seconds by which the system time has jumped relative to a monotonic clock.
-        Each jump is reported once. Return 0 if there is no new jump of at least ``STEP_SECONDS``.
+        """Return the seconds by which the wall clock has jumped since the last report, or 0.
 
         >>> steps = ClockSteps(1000.0, 5.0)
         >>> steps.check(1001.0, 6.0), steps.check(1062.0, 7.0), steps.count

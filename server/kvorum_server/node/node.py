@@ -1,8 +1,8 @@
 """Runs a node with asyncio: startup, timers, threads, sockets and shutdown.
 
-The event loop processes incoming messages and timer ticks in batches, called *turns*. It also
-appends to the write-ahead log, which only writes to the page cache. One thread syncs the log, one
-flushes the storage engine, and several prefetch rows. These calls release the GIL.
+The event loop runs the turns. It also appends to the write-ahead log, which only writes to the page
+cache. One thread syncs the log, one flushes the storage engine, and several prefetch rows. These
+calls release the GIL.
 
 Any exception from a turn, sync or flush stops the node. A failed fsync is never retried, because
 the contents of the disk are then unknown. A node that has hit a bug must not keep serving either. A
@@ -82,7 +82,7 @@ from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from kvorum_server.types import NodeId
 
 HEALTH_SECONDS = 0.15
-"""The minimum number of seconds between two periodic checks of the node's readiness."""
+"""The minimum interval between periodic readiness checks."""
 
 
 class Node:
@@ -92,9 +92,7 @@ class Node:
         self.config = config
         self.version = metadata.version("kvorum")
         self.core: NodeCore
-        """The object that connects this node's replicas to its write-ahead log and to the network.
-        `run` creates it after the startup checks have passed.
-        """
+        """Created by :meth:`run` after the startup checks have passed."""
         self._log = get_logger().bind(node=config.name)
         self._instruments = Instruments()
         self._rejections = self._instruments.rejected_connections
@@ -208,9 +206,7 @@ class Node:
         return opened, engine, manager
 
     def _close_engine(self, engine: RocksEngine) -> None:
-        """Close the storage engine. If the node is already stopping because of an error, ignore a
-        StorageError from closing, so that the original error is reported.
-        """
+        """Close `engine`. A failure must not hide an earlier error that is stopping the node."""
         try:
             engine.close()
         except StorageError:
@@ -268,6 +264,7 @@ class Node:
         await self._start_dns(resources)
         await http.start(self.config.http_listen, FileBudget.of(self.config).probes)
         await server.start()
+        # Exempt the objects of the startup from later collections, which shortens their pauses.
         gc.collect()
         gc.freeze()
         for name in (signal.SIGTERM, signal.SIGINT):
@@ -320,7 +317,6 @@ class Node:
         )
 
     async def _start_dns(self, resources: contextlib.ExitStack) -> None:
-        """Start the DNS server if it is configured."""
         self.dns_counts = Counts()
         if self.config.dns_listen:
             name_server = NameServer(
@@ -378,42 +374,40 @@ class Node:
         return self._audit.write
 
     def _write_audit_records(self, records: Sequence[AuditRecord]) -> None:
-        """Write the given records to the audit log, each with the client's user name and address.
-        Do nothing if the audit log is disabled.
-        """
-        if self._audit is not None:
-            for record in records:
-                caller = self.core.clients.caller_of(record.connection)
-                certified_user = "" if caller is None else caller.names.user
-                address, via = ("", "") if caller is None else (caller.address, caller.via)
-                # Without TLS any client can claim to be a node, so `via` records the real sender.
-                if (
-                    record.origin
-                    and caller is not None
-                    and (caller.names.node or self._tls is None)
-                ):
-                    user, origin = parse_origin(record.origin)
-                    address, via = shorten(origin), via or address
-                    certified_user = user if caller.names.node else ""
-                self._audit.write(
-                    user=self.core.manager.access.name_of(record.user) or certified_user,
-                    address=address,
-                    via=via,
-                    act=record.what,
-                    about=record.about,
-                    outcome=record.outcome,
-                    reason=record.reason,
-                )
+        if self._audit is None:
+            return
+        for record in records:
+            certified_user, address, via = self._sender_of(record)
+            self._audit.write(
+                user=self.core.manager.access.name_of(record.user) or certified_user,
+                address=address,
+                via=via,
+                act=record.what,
+                about=record.about,
+                outcome=record.outcome,
+                reason=record.reason,
+            )
+
+    def _sender_of(self, record: AuditRecord) -> tuple[str, str, str]:
+        """Return the user in the client's certificate, its address, and the forwarding node's."""
+        caller = self.core.clients.caller_of(record.connection)
+        if caller is None:
+            return "", "", ""
+        # Without TLS any client can claim to be a node, so the real sender is recorded too.
+        may_forward = bool(caller.names.node) or self._tls is None
+        if not (record.origin and may_forward):
+            return caller.names.user, caller.address, caller.via
+        user, origin = parse_origin(record.origin)
+        certified_user = user if caller.names.node else ""
+        return certified_user, shorten(origin), caller.via or caller.address
 
     def _hosts(self) -> set[str]:
-        """Return the host names of all cluster nodes, plus the extra host names listed in the
-        server option ``http_hosts``.
-        """
-        config, known = self.config, self.core.manager.directory.addresses().values()
+        """Return the host names of all members and those in ``http_hosts``."""
+        config = self.config
+        known = self.core.manager.directory.addresses().values()
         addresses = [address for _, address in known] + [config.advertise or config.listen]
-        return {split_address(one)[0] for one in addresses} | {
-            *map(str.strip, config.http_hosts.split(","))
-        }
+        member_hosts = {split_address(address)[0] for address in addresses}
+        return member_hosts | {host.strip() for host in config.http_hosts.split(",")}
 
     def _warn_about_performance(self) -> None:
         if reason := checksum_warning():
@@ -427,8 +421,8 @@ class Node:
         return task
 
     async def _search_again(self) -> None:
-        """Look up the other nodes in DNS periodically, until this node belongs to a cluster. The
-        DNS records may change during that time, for example when a node is replaced.
+        """Repeat the DNS lookup until this node belongs to a cluster, because the records may
+        change.
         """
         core = self.core
         while core.manager.bootstrap is None:
@@ -461,10 +455,7 @@ class Node:
             self._stopped.set_result(0)
 
     def _stop_ticking(self) -> None:
-        """Cancel the tick timer and mark the node as stopped, so that it processes no more events.
-
-        This runs before resources are closed, including after a failed start.
-        """
+        """Stop processing events before resources are closed, even after a failed start."""
         if self._alarm is not None:
             self._alarm.cancel()
         if not self._stopped.done():
@@ -481,9 +472,7 @@ class Node:
             self._stopped.set_result(1)
 
     def _guard(self, step: Callable[..., None], *arguments: float) -> None:
-        """Call ``step(*arguments)``, and stop the node if the call raises an exception. Do nothing
-        if the node has already stopped.
-        """
+        """Run `step` unless the node has stopped. An exception stops the node."""
         if not self._stopped.done():
             try:
                 step(*arguments)
@@ -491,14 +480,12 @@ class Node:
                 self._fail(error)
 
     def expelled(self, reason: str) -> None:
-        """Stop this node with the error message `reason`, because other nodes reject its
-        connections.
-        """
+        """See ``Driver``."""
         if not self._stopped.done():
             self._stopped.set_exception(ConfigError(reason))
 
     def leave(self) -> None:
-        """Stop this node with exit code 0, because it was removed from the cluster."""
+        """See ``Driver``."""
         if not self._stopped.done():
             reason = "removed from the cluster; its data is no longer needed and may be deleted"
             self._log.info("leaving", reason=reason, data=str(self.config.data))
@@ -507,9 +494,7 @@ class Node:
     # --- Driver interface ---
 
     def turn_soon(self) -> None:
-        """Schedule an event loop callback that processes the node's queued events, such as peer
-        messages and client requests.
-        """
+        """See ``Driver``."""
         self._loop.call_soon(self._guard, self._turn, boot_time())
 
     def _turn(self, due_at: float) -> None:
@@ -524,27 +509,20 @@ class Node:
         self._close_revoked()
 
     def _node_using(self, serial: str) -> str:
-        """Return the name of the node whose TLS certificate has the serial number `serial`. Only
-        this node and its connected peers are checked. Return an empty string if none matches.
-        """
+        """Return the name of this node or a connected peer if it uses `serial`, or else ""."""
         if serial == self.certificates.validity().serial:
             return self.config.name
         return self._peers.node_using(serial)
 
     def _close_revoked(self) -> None:
-        """Close the client and peer connections that use a revoked certificate, if the list of
-        revoked certificates has changed since the last call.
-        """
         revoked = self.core.manager.access.revoked_certificates
-        if revoked is not self._revoked:
+        if revoked is not self._revoked:  # each change creates a new mapping
             self._revoked = revoked
             self._server.close_revoked()
             self._peers.close_revoked()
 
     def tick_at(self, at: float) -> None:
-        """Schedule the node's next timer tick, replacing any tick that is already scheduled. `at`
-        is a monotonic time in seconds.
-        """
+        """See ``Driver``."""
         if self._alarm is not None:
             self._alarm.cancel()
         self._alarm = self._loop.call_later(max(0.0, at - boot_time()), self._guard, self._tick)
@@ -583,11 +561,10 @@ class Node:
             self._log.warning("clock stepped", seconds=round(step, 3))
 
     def sync(self, done: Callable[[], None]) -> None:
-        """Sync the write-ahead log to disk in a background thread, then call `done()`."""
+        """See ``Driver``."""
         self._sync_worker.submit(self._sync_log, done)
 
     def _sync_log(self) -> None:
-        """Sync the write-ahead log to disk and record the duration. Runs in a background thread."""
         begun_at = time.perf_counter()
         self.core.wal.sync()
         self._instruments.syncs.observe(time.perf_counter() - begun_at)
@@ -609,15 +586,15 @@ class Node:
         self._rewrite.add_done_callback(self._task_ended)
 
     def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
-        """Read the rows `keys` in background threads, then call `done` with them."""
+        """See ``Driver``."""
         self._readers.read(keys, done)
 
     def read_log(self, steps: Iterator[None], done: Callable[[], None]) -> None:
-        """Exhaust `steps` in a background thread, then call `done()`."""
+        """See ``Driver``."""
         self._log_read_worker.submit_steps(steps, done)
 
     def dial(self, address: str) -> None:
-        """Connect to the peer at `address` in the background, and reconnect after a disconnect."""
+        """See ``Driver``."""
         self._peers.dial(address)
 
     # --- Status ---

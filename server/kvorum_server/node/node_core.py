@@ -49,21 +49,16 @@ from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import DiskRead, OperatorLog
 
 SECOND_TICKS = 40
-"""The number of ticks in one second, at the default ``tick_ms``. It is the interval of infrequent
-checks, such as the check of the free disk space.
-"""
+"""The interval of infrequent checks: one second at the default ``tick_ms``."""
 
 SHORTAGE_TICKS = 4
-"""The number of ticks between checks of the free disk space while that space is low. The checks are
-frequent because writes could use up the remaining space within a second.
-"""
+"""The interval of disk checks below ``SHORTAGE_BYTES``, which writes could use up in a second."""
 
 SHORTAGE_BYTES = 512 * MIB
 
 ADDRESS_GRACE_TICKS = 10 * SECOND_TICKS
-"""The number of ticks after startup during which this node does not take over an address that is
-registered for another member. This gives that member time to connect and show that it still uses
-the address.
+"""For this long after startup, a node does not take over another member's registered address, so
+that the member can connect and show that it still uses the address.
 """
 
 HOUSEKEEPING_SECONDS = 0.9
@@ -72,9 +67,7 @@ HOUSEKEEPING_SECONDS = 0.9
 """
 
 HELLO_TICKS = 8
-"""The number of ticks between periodic updates of ``ServerHello``, the message that describes the
-cluster to clients.
-"""
+"""The interval at which the ``ServerHello`` for clients is refreshed."""
 
 
 class Driver(Protocol):
@@ -85,17 +78,11 @@ class Driver(Protocol):
     """
 
     def turn_soon(self) -> None:
-        """Schedule a call of ``NodeCore.turn``, which processes the queued events.
-
-        An implementation need not check for duplicates, because ``NodeCore`` never schedules more
-        than one turn at a time.
-        """
+        """Schedule a call of ``NodeCore.turn``. The core never has two of them scheduled."""
         ...
 
     def tick_at(self, at: float) -> None:
-        """Schedule the node's next timer tick, replacing any tick that is already scheduled. `at`
-        is a monotonic time in seconds.
-        """
+        """Schedule the next tick for the monotonic time `at`, replacing any scheduled tick."""
         ...
 
     def sync(self, done: Callable[[], None]) -> None:
@@ -119,9 +106,7 @@ class Driver(Protocol):
         ...
 
     def dial(self, address: str) -> None:
-        """Connect to the peer at `address`, and reconnect whenever the stream ends. The
-        ``Dialling`` class decides when to retry.
-        """
+        """Connect to the peer at `address`, and reconnect whenever the stream ends."""
         ...
 
     def expelled(self, reason: str) -> None:
@@ -166,16 +151,21 @@ class NodeCore:
         self._driver = driver
         self._log = log
         self._inbox: list[Event] = []
-        self._ticks, self._checked_at, self._wakes_at = 1, -1, 0.0
-        """The next tick, the last tick that ran the periodic checks, and when the timer fires."""
+        self._ticks = 1
+        """The number of the next tick."""
+        self._checked_at = -1
+        """The last tick that ran the periodic checks."""
+        self._wakes_at = 0.0
         self._turn_is_due = self._hello_is_stale = self._has_announced = self._has_warned = False
-        self._rival, self._was_over_quota = "", False
+        self._rival = ""
+        """The member that was last reported as using this node's address."""
+        self._was_over_quota = False
         self._sent_log_end = Position(0, 0)
         self.free_bytes = 0
         """Free disk space at the last check."""
         self._usable_bytes = self._volume_bytes = 0
         self._flush: int | None = None
-        """The id of the storage engine flush that is waiting for free disk space, or None."""
+        """The id of the engine flush that is waiting for disk space."""
         self._reclaims: dict[int, Callable[[str], None]] = {}
         self._hello = HelloCache(manager, config.name, config.request_bytes_max)
         self.log_writer = LogWriter(
@@ -221,9 +211,7 @@ class NodeCore:
         self.peers.refresh()
 
     def stop(self) -> None:
-        """Begin the node's shutdown: transfer the leadership of all its Raft groups to other nodes,
-        and stop accepting requests.
-        """
+        """Transfer all leaderships, and stop accepting requests."""
         self.post(Stopping())
 
     def hello(self) -> ServerHello:
@@ -316,9 +304,6 @@ class NodeCore:
         self._driver.read(read.keys, lambda rows: self.post(RowsRead(read, rows)))
 
     def _flush_if_it_fits(self) -> None:
-        """Start a pending flush of the storage engine, unless the disk has too little
-        free space.
-        """
         number = self._flush
         if number is not None and self.engine.can_flush(self._disk.free_bytes()):
             self._flush = None
@@ -336,9 +321,7 @@ class NodeCore:
     # --- Ticks ---
 
     def _skippable_ticks(self, effects: Effects) -> int:
-        """Return how many upcoming timer ticks an idle node may skip, or 0 if the node is busy.
-        `effects` is the output of the batch of events that the node has just processed.
-        """
+        """Return how many ticks the node may skip after a turn with `effects`."""
         if (
             effects.transitions
             or self._flush is not None
@@ -347,14 +330,11 @@ class NodeCore:
             or not self.log_writer.is_quiet
         ):
             return 0
-        return min(self.manager.skippable_ticks, -self._ticks % SECOND_TICKS)
+        ticks_until_checks = -self._ticks % SECOND_TICKS
+        return min(self.manager.skippable_ticks, ticks_until_checks)
 
     def _count_skipped_ticks(self, now: float) -> None:
-        """Add the timer ticks that the idle node has slept through to the tick counters of the node
-        and its replicas.
-
-        Call this before passing any other event to the ReplicaManager.
-        """
+        """Count the ticks that the node has slept through. This must precede every other event."""
         if skipped := self.tick_clock.take_skipped(now):
             self._ticks += skipped
             self.manager.skip_ticks(skipped)
@@ -389,15 +369,10 @@ class NodeCore:
         self._wake_when_due()
 
     def _is_due(self, every: int) -> bool:
-        """Return whether the tick count has reached a multiple of `every` since the last periodic
-        checks.
-        """
+        """Return whether the ticks have reached a multiple of `every` since the last checks."""
         return self._ticks // every != self._checked_at // every
 
     def _run_periodic_checks(self, now: float) -> None:
-        """Check the disk space, the write-ahead log, the peers and the cluster information sent to
-        clients.
-        """
         self._check_disk()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()
@@ -458,9 +433,7 @@ class NodeCore:
             self._usable_bytes = self.engine.usable_bytes(self.free_bytes)
 
     def _check_addresses(self) -> None:
-        """Have the cluster's member list updated if this node's address has changed. Also connect
-        to the members whose addresses have changed.
-        """
+        """Announce a change of this node's address, and connect to the members that have moved."""
         address = self.member.address()
         if address:
             _, known = self.manager.directory.addresses()[self.manager.identity]
@@ -496,9 +469,6 @@ class NodeCore:
             self._log.warning("address taken", reason=f"{reason} in --advertise")
 
     def _warn_once(self, address: str) -> None:
-        """Log a warning if this node's advertised `address` conflicts with its listen address. Also
-        log one for each configured setting that does not take effect.
-        """
         if mismatch := address_warning(self.config, address):
             self._log.warning("known elsewhere", reason=mismatch)
         if self.manager.bootstrap is not None:

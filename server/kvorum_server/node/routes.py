@@ -66,9 +66,7 @@ def shared_handlers(
     backups: BackupService,
     logins: Logins,
 ) -> dict[str, Handler]:
-    """Return the RPC handlers by method name. They serve both transports: gRPC and kvorum's own
-    frame protocol.
-    """
+    """Return the handlers that serve both gRPC and kvorum's frame protocol, by method name."""
     return {
         "KV/Session": clients.session,
         "KV/Watch": clients.watch,
@@ -84,9 +82,7 @@ def shared_handlers(
 
 
 def tls_policy_of(config: Config) -> TlsPolicy:
-    """Return the TLS policy for incoming connections, such as whether plaintext is accepted and
-    whether client certificates are required.
-    """
+    """Return the TLS policy for incoming connections."""
     return TlsPolicy(
         is_enabled=bool(config.tls_certificate),
         allows_plaintext=config.tls_plain == "accepted",
@@ -96,11 +92,7 @@ def tls_policy_of(config: Config) -> TlsPolicy:
 
 
 class Server:
-    """The node's network server. It accepts connections for gRPC, HTTP and kvorum's own frame
-    protocol.
-
-    ``handlers`` serve frames and gRPC; ``grpc_methods`` are available only over gRPC.
-    """
+    """The listener. `handlers` serve frames and gRPC, and `grpc_methods` serve only gRPC."""
 
     def __init__(
         self,
@@ -191,9 +183,7 @@ class Server:
 
     @property
     def is_drained(self) -> bool:
-        """Whether a graceful shutdown can stop waiting, because the running calls of the gRPC and
-        HTTP/JSON APIs have ended. Bidirectional gRPC streams may still be open.
-        """
+        """Whether all gRPC and HTTP calls have ended, except bidirectional streams."""
         return self.http2.is_drained and self._http.is_drained
 
     async def stop(self) -> None:
@@ -207,9 +197,7 @@ class Server:
 
 
 def task_method(handler: Handler, tasks: Tasks, kind: int = UNARY) -> Method:
-    """Wrap the async RPC function `handler` for registration with the gRPC server. Each incoming
-    call then runs in its own asyncio task.
-    """
+    """Return a gRPC method that runs `handler` in a new task for each call."""
     return Method(
         lambda caller: partial(TaskCall, caller=caller, serve=handler, tasks=tasks),
         kind,
@@ -217,9 +205,7 @@ def task_method(handler: Handler, tasks: Tasks, kind: int = UNARY) -> Method:
 
 
 def unary(handler: UnaryHandler, bytes_max: int = CONTROL_REQUEST_BYTES_MAX) -> Handler:
-    """Wrap the unary RPC `handler` in a stream handler, which reads one request from the stream and
-    writes the response to it.
-    """
+    """Return a stream handler that reads one request and writes the response of `handler`."""
 
     async def handle(context: ServicerContext) -> None:
         request = await _read_request(context, bytes_max)
@@ -230,9 +216,7 @@ def unary(handler: UnaryHandler, bytes_max: int = CONTROL_REQUEST_BYTES_MAX) -> 
 
 
 def download(handler: DownloadHandler) -> Handler:
-    """Wrap the server-streaming RPC `handler` in a stream handler, which reads one request from the
-    stream and passes it to `handler`.
-    """
+    """Return a stream handler that reads one request and lets `handler` stream the responses."""
 
     async def handle(context: ServicerContext) -> None:
         request = await _read_request(context, CONTROL_REQUEST_BYTES_MAX)

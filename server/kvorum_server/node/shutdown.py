@@ -11,19 +11,20 @@ POLL_SECONDS = 0.01
 
 
 async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
-    """Prepare this node for shutdown. Wait for the running gRPC and JSON calls to finish, and
-    transfer the leadership of its Raft groups to other nodes.
+    """Wait for the running calls to finish, and transfer this node's leaderships.
 
     This takes at most three quarters of the grace period. The rest is for closing the node.
     """
     config, manager = core.config, core.manager
-    loop, grace = asyncio.get_running_loop(), config.shutdown_grace_ms / 1000
+    loop = asyncio.get_running_loop()
+    grace = config.shutdown_grace_ms / 1000
     server.begin_shutdown()
     gateway.begin_shutdown()
     # A stopping core rejects requests, and there may be no other node that could serve them.
     await _wait_until(lambda: server.is_drained, grace / 4)
     core.stop()
-    # Without a leader no entry can arrive, so log time gets only a short part of the wait.
+    # The core now stores the log time in an entry, so that a restart does not extend leases.
+    # Without a leader that entry never arrives, so wait for it only for one election timeout.
     log_time_deadline = loop.time() + config.election_timeout_ms / 1000
 
     def is_done() -> bool:

@@ -34,9 +34,7 @@ class SlowRequests:
         self._suppressed = 0
 
     def check(self, answered: Sequence[Served], now: float) -> None:
-        """Log each of the given completed requests whose latency reached the slow request
-        threshold. `now` is the time at which the responses were sent.
-        """
+        """Log the slow requests among `answered`, whose responses were sent at `now`."""
         if self._limit_seconds:
             for served in answered:
                 if now - served.arrived_at >= self._limit_seconds:
@@ -44,14 +42,16 @@ class SlowRequests:
 
     def _log_request(self, served: Served, now: float) -> None:
         if int(now) != self._second:
-            self._second, self._lines = int(now), 0
+            self._second = int(now)
+            self._lines = 0
         self._lines += 1
         if self._lines > LINES_PER_SECOND:
             self._suppressed += 1
             return
         details: dict[str, int] = {"requests": served.count} if served.count > 1 else {}
         if self._suppressed:
-            details["untold"], self._suppressed = self._suppressed, 0
+            details["untold"] = self._suppressed
+            self._suppressed = 0
         self._log.warning(
             "slow request",
             operation=served.operation,

@@ -71,9 +71,7 @@ def check_restart(
 def moved_members(
     initial_cluster: InitialCluster | None, bootstrap: Bootstrap | None
 ) -> Mapping[str, str]:
-    """Return the members whose address in `initial_cluster` differs from the one stored when the
-    cluster was created.
-    """
+    """Return the addresses in `initial_cluster` that differ from the bootstrap record's."""
     if initial_cluster is None or bootstrap is None:
         return {}
     initial_addresses = {member.name: member.address for member in bootstrap.members}
@@ -98,19 +96,21 @@ def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> s
     >>> address_of_member(here, {}, "10.0.0.1:7400"), address_of_member(here, {}, "db1:7400")
     ('10.0.0.1:7500', 'db1:7400')
     """
-    if config.advertise or config.name in moved:
-        return config.advertise or moved[config.name]
+    if config.advertise:
+        return config.advertise
+    if config.name in moved:
+        return moved[config.name]
     # A listen address with a different host may be valid only on the local machine.
     same_host = split_address(config.listen)[0] == split_address(known)[0]
     return config.listen if same_host else known
 
 
 def address_warning(config: Config, address: str) -> str | None:
-    """Return a warning if the node's listen address and its advertised `address` have different IP
-    addresses. Otherwise return None.
-    """
-    hosts = [split_address(each)[0] for each in (config.listen, address)]
-    if hosts[0] == hosts[1] or not all(map(is_literal, hosts)) or is_wildcard(config.listen):
+    """Return a warning if the node listens on another IP address than its advertised `address`."""
+    listen_host, _ = split_address(config.listen)
+    advertised_host, _ = split_address(address)
+    are_ip_addresses = is_literal(listen_host) and is_literal(advertised_host)
+    if listen_host == advertised_host or not are_ip_addresses or is_wildcard(config.listen):
         return None
     return (
         f"the cluster sends clients to {address}, but this node listens on {config.listen}; if "

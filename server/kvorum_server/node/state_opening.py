@@ -5,9 +5,9 @@ The database is derived from the log, so a node that loses the database keeps it
 vote. The corrupt database is moved to a quarantine directory and is never deleted. The node then
 starts with an empty database.
 
-Each Raft group whose log is still complete is rebuilt by replaying that log. The other groups get
-their data from peers (see ``storage/lost_state.py``). Meanwhile the node acknowledges entries and
-votes, but does not lead or serve requests, and its status shows an alarm.
+Each group whose log is still complete is rebuilt by replaying that log. The other groups get their
+data from peers (see ``storage/lost_state.py``). Meanwhile the node acknowledges entries and votes,
+but does not lead or serve requests, and its status shows an alarm.
 
 The database is corrupt if its files or rows cannot be read, if rows contradict each other, or if it
 lacks changes that the log records as flushed. A full disk or a permission error is not corruption.
@@ -86,8 +86,7 @@ def is_state_damage(error: Exception) -> bool:
 def open_directory(
     config: Config, *, may_join: bool, found: DamageFound
 ) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
-    """Open a node's data directory, and return its write-ahead log, storage engine and
-    ReplicaManager. Raise StorageError on failure.
+    """Open a node's log and state, and load its replicas. Raise StorageError on failure.
 
     `may_join` means that the node knows other nodes through which it can rejoin the cluster. In
     that case, a corrupt log is set aside and the node starts without data.
@@ -125,11 +124,7 @@ def open_directory(
 def _open_with_reserve(
     config: Config, opened: OpenLog, found: DamageFound
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the node's RocksDB database and load its replicas.
-
-    If the disk is full, free some space and retry once. The space comes from a reserve: a
-    write-ahead log file that was preallocated but is still unused.
-    """
+    """Open the state. If the disk is full, delete the log's preallocated segment and retry."""
     try:
         return open_state(config, opened.recovered, found)
     except DiskTooFull:
@@ -145,14 +140,10 @@ def _new_identity() -> int:
 def open_state(
     config: Config, recovered: Recovered, found: DamageFound
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the node's RocksDB database and load its replicas. Return the database and the manager
-    of the replicas.
+    """Open the state and load the replicas. Replace a corrupt state if it can be rebuilt.
 
-    If the database is corrupt but can be rebuilt, it is moved to a quarantine directory and
-    replaced with an empty one.
-
-    Raise WalDamage if the database has applied entries that are missing from the write-ahead log.
-    Raise another StorageError if the database cannot be opened.
+    Raise WalDamage if the state has applied entries that the log lacks, and another StorageError if
+    it cannot be opened.
     """
     check_owner(config.data, recovered.identity)
     if any(not replica.state_lost for replica in recovered.replicas.values()):
@@ -186,7 +177,8 @@ def open_state(
 def _open_unless_marked(config: Config, recovered: Recovered) -> tuple[RocksEngine, ReplicaManager]:
     if noted := recorded_corruption(config.data / STATE_DIRECTORY):
         raise EarlierDamage(noted)
-    # A state whose rows were found to contradict each other is readable, but wrong.
+    # A group that still waits for a snapshot may get its rows back from a quarantined state, but
+    # only if that state had a read error. Rows that contradict each other are readable, but wrong.
     quarantines = [
         quarantine
         for quarantine in state_quarantines(config.data)
@@ -212,9 +204,7 @@ def _is_intact(data: Path, recovered: Recovered, damage: StorageError) -> bool:
 
 
 def record_corruption(config: Config, error: StorageError) -> None:
-    """If `error` means that the RocksDB state is corrupt, write a marker to the data directory so
-    that the next start detects it.
-    """
+    """If `error` means that the state is corrupt, write the marker for the next start."""
     if is_state_damage(error):
         # If the note cannot be written either, the original error is the one to report.
         with contextlib.suppress(OSError):

@@ -31,7 +31,7 @@ from kvorum_server.multigroup.raised_limits import highest_limits
 from kvorum_server.node.health import HUNG_DISK, STALE_ACCOUNTS, plaintext_alarm
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
-from kvorum_server.types import CATALOG_GROUP
+from kvorum_server.types import CATALOG_GROUP, Configuration, ReplicaId
 
 if TYPE_CHECKING:
     from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -114,7 +114,7 @@ def add_archives(status: StatusResponse, manager: "ReplicaManager") -> None:
             gap_start=report.gap_start_us / 1e6,
             gap_end=report.gap_end_us / 1e6,
         )
-    worst = max(status.archives, key=lambda one: one.lag_seconds / one.interval_seconds)
+    worst = max(status.archives, key=lambda archive: archive.lag_seconds / archive.interval_seconds)
     status.archive_lag_seconds = worst.lag_seconds
     status.archive_interval_seconds = worst.interval_seconds
 
@@ -141,6 +141,7 @@ def cluster_usage(manager: "ReplicaManager") -> list[LimitUsage]:
         return [LimitUsage(name=name, limit=limit, group=0) for name, limit in known.items()]
     found = []
     for name in CLUSTER_SETTINGS:
+        # Choose the lowest limit, and among equal limits the highest usage.
         ranks = [(getattr(config, name), -usage.get(name, 0)) for _, config, usage in led]
         group, config, usage = led[ranks.index(min(ranks))]
         limit = getattr(config, name)
@@ -155,7 +156,8 @@ def _add_storage_quota(status: StatusResponse, node: "Node") -> None:
 
 
 def _add_security(status: StatusResponse, node: "Node") -> None:
-    validity, catalog = node.certificates.validity(), node.core.manager.directory.catalog
+    validity = node.certificates.validity()
+    catalog = node.core.manager.directory.catalog
     status.certificate_serial = validity.serial
     status.certificate_begins, status.certificate_ends = validity.begins, validity.ends
     status.ca_begins, status.ca_ends = validity.ca_begins, validity.ca_ends
@@ -169,9 +171,7 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
 
 
 def member_statuses(node: "Node") -> list[MemberStatus]:
-    """Return the status of all cluster members, followed by the nodes that an operator has added
-    but that have not joined yet.
-    """
+    """Return the status of each member, and then of each added node that has not joined yet."""
     manager = node.core.manager
     round_trips = node.round_trips()
     now = boot_time()
@@ -198,13 +198,13 @@ def member_statuses(node: "Node") -> list[MemberStatus]:
     ]
     expected = [
         MemberStatus(
-            name=one.name,
-            address=one.address,
-            learner=one.learner,
+            name=newcomer.name,
+            address=newcomer.address,
+            learner=newcomer.learner,
             expected=True,
-            replaces=manager.directory.name_of(one.replaces),
+            replaces=manager.directory.name_of(newcomer.replaces),
         )
-        for _, one in sorted(catalog.roster.expected.items())
+        for _, newcomer in sorted(catalog.roster.expected.items())
     ]
     return members + expected
 
@@ -324,6 +324,7 @@ def _add_history(group: GroupStatus, replica: Replica) -> None:
 
 
 def _spare_voters(leader: Replica, status: Status, fitness: Fitness) -> int:
+    """Return how many more voters can fail before the group of `leader` stops serving."""
     peers = {peer for peer in fitness.working_peers if not fitness.cannot_vote(peer)}
     members = reachable(leader, peers)
     if fitness.cannot_vote(None):
@@ -331,6 +332,7 @@ def _spare_voters(leader: Replica, status: Status, fitness: Fitness) -> int:
     # A replica with a full disk stores no writes, and one that lost its state cannot lead.
     healthy = leader.consensus.with_state().intersection(members) - status.full_replicas
     spare = max(0, spare_voters(status.configuration, healthy))
+    # Voters that cannot reach each other may fail to form a quorum even if there are enough.
     broken = fitness.broken_links(members)
     while spare and broken and not survives(status.configuration, healthy, broken, spare):
         spare -= 1
@@ -338,24 +340,24 @@ def _spare_voters(leader: Replica, status: Status, fitness: Fitness) -> int:
 
 
 def replica_statuses(status: Status) -> list[ReplicaStatus]:
-    """Return the status (role and replication progress) of each replica in a Raft group's current
-    configuration, ordered by replica id.
-    """
+    """Return the role and the progress of each replica in the configuration."""
     configuration = status.configuration
     return [
         ReplicaStatus(
             replica=member.replica,
             identity=member.identity,
-            role="voter"
-            if member.replica in configuration.voters
-            else "outgoing"
-            if member.replica in configuration.outgoing
-            else "learner",
+            role=_role_of(member.replica, configuration),
             matched=status.matched.get(member.replica, 0),
             heard=member.replica in status.responsive_replicas,
         )
         for member in configuration.members
     ]
+
+
+def _role_of(replica: ReplicaId, configuration: Configuration) -> str:
+    if replica in configuration.voters:
+        return "voter"
+    return "outgoing" if replica in configuration.outgoing else "learner"
 
 
 def resident_bytes() -> int:

@@ -1,4 +1,4 @@
-"""Schedules timer ticks so that a stalled node does not start a needless election.
+"""Schedules ticks so that a stalled node does not start a needless election.
 
 A process can be suspended, swapped out, starved of CPU or paused by garbage collection. When it
 resumes, its clock has jumped, and it has received nothing from its leader only because it was not
@@ -24,7 +24,7 @@ LAG_WINDOW_SECONDS = 10.0
 
 
 class TickClock:
-    """Schedules a node's periodic timer ticks, and measures how late they run.
+    """Schedules a node's ticks, and measures how late they run.
 
     >>> clock = TickClock(tick_seconds=0.025, stall_seconds=0.25, now=100.0)
     >>> clock.tick(100.0), clock.next_at
@@ -44,21 +44,15 @@ class TickClock:
         self.lag_seconds = 0.0
         """The delay of the last tick."""
         self.has_stalled = False
-        """Whether the last tick was discarded because it came so late that the process must have
-        been paused.
-        """
+        """Whether the last tick was discarded as a stall."""
 
     def skip(self, ticks: int) -> None:
-        """Record that the idle node will sleep through its next timer ticks. `ticks` is the number
-        of ticks to skip.
-        """
+        """Let the node sleep through the next `ticks` ticks."""
         self._skipping = ticks
 
     @property
     def wakes_at(self) -> float:
-        """The time at which the node must wake up for its next timer tick. An idle node may sleep
-        through some ticks (see :meth:`skip`), which makes this time later.
-        """
+        """The time of the first tick that is not skipped."""
         return self.next_at + self._skipping * self._tick_seconds
 
     def take_skipped(self, now: float) -> int:
@@ -72,12 +66,7 @@ class TickClock:
         return passed
 
     def tick(self, now: float) -> bool:
-        """Record that the periodic timer fired at the time `now`, and compute when it is due next.
-        Return whether the tick should count towards timeouts.
-
-        A tick does not count if it is so late that the process must have stalled. The tick after
-        such a tick always counts, so that timeouts still expire on a node that is always late.
-        """
+        """Schedule the next tick, and return whether this one counts towards timeouts."""
         self._skipping = 0
         lag = self.lag_seconds = now - self.next_at
         self._lags.append((now, lag))
@@ -92,5 +81,5 @@ class TickClock:
 
     @property
     def worst_lag_seconds(self) -> float:
-        """The longest delay of the node's periodic timer in the last ten seconds."""
+        """The longest delay of a tick within ``LAG_WINDOW_SECONDS``."""
         return max((lag for _, lag in self._lags), default=0.0)

@@ -7,6 +7,7 @@ the node.
 """
 
 import asyncio
+import math
 import queue
 import threading
 import time
@@ -34,9 +35,7 @@ class Worker:
         self._thread.start()
 
     def submit(self, call: Callable[[], None], done: Callable[[], None]) -> None:
-        """Run the blocking function `call` in this worker's background thread. Afterwards, run the
-        callback `done` on the event loop.
-        """
+        """Run `call` in the thread, then `done` on the event loop."""
         self._calls.put((call, done))
 
     def _run(self) -> None:
@@ -66,9 +65,18 @@ class Worker:
         def run_slice() -> None:
             nonlocal is_finished
             deadline = time.monotonic() + SLICE_SECONDS
-            is_finished = all(time.monotonic() < deadline for _ in steps)
+            for _ in steps:
+                if time.monotonic() >= deadline:
+                    return
+            is_finished = True
 
-        self.submit(run_slice, lambda: done() if is_finished else self.submit_steps(steps, done))
+        def slice_done() -> None:
+            if is_finished:
+                done()
+            else:
+                self.submit_steps(steps, done)
+
+        self.submit(run_slice, slice_done)
 
     def stop(self) -> None:
         """Finish the submitted calls without running their callbacks, and stop the thread."""
@@ -92,7 +100,7 @@ class Readers:
     def read(self, keys: list[bytes], done: Callable[[list[bytes | None]], None]) -> None:
         """Read the rows `keys`, then call `done` with them on the event loop."""
         rows: list[bytes | None] = [None] * len(keys)
-        size = max(THREAD_KEYS_MIN, -(-len(keys) // READ_THREADS))
+        size = max(THREAD_KEYS_MIN, math.ceil(len(keys) / READ_THREADS))
         starts = range(0, len(keys), size)
         left = len(starts)
 
