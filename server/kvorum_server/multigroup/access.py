@@ -77,9 +77,7 @@ class Access:
         requires_tls: bool,
     ) -> None:
         self.config = Config()
-        """This node's options, in which the cluster-wide options are overridden by the values that
-        the cluster was created with. It is set before any replica is created.
-        """
+        """The node's options with the cluster limits. It is set before any replica is created."""
         self.auditor = auditor
         self._replicas = replicas
         self._directory = directory
@@ -95,41 +93,35 @@ class Access:
         """The renewable tokens that were accepted since the last :meth:`take_renewals`."""
 
     def tick(self, now: int) -> None:
-        """Record the current time `now`. If this node's copy of the users and roles is up to date,
-        also save `now` as the time at which the copy was last known to be current.
-        """
+        """Record whether the accounts are current at `now`."""
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is not None and replica.is_current(self.fresh_ms):
             self._fresh_at = now
         elif self.is_enforced and not self._is_stale:
+            # The accounts may become stale. A group that stays at this revision has only data
+            # that the user could already read.
             self._readable_revisions = {
-                group: one.machine.status().revision
-                for group, one in self._replicas.items()
+                group: partition.machine.status().revision
+                for group, partition in self._replicas.items()
                 if group != CATALOG_GROUP
             }
 
     @property
     def version(self) -> tuple[int, bool]:
-        """A value that changes whenever a user may have lost a permission. Compare it with an
-        earlier value to find out whether permissions must be checked again.
-        """
+        """A value that changes whenever a user may have lost a permission."""
         accounts = self._accounts
         return (0 if accounts is None else accounts.version), self._is_stale
 
     @property
     def is_enforced(self) -> bool:
-        """Whether requests must be authorized. This is true if auth is enabled. On a node that
-        requires TLS, it is also true while the node does not know whether auth is enabled, for
-        example just after startup.
-        """
+        """Whether auth is enabled, or a node that requires TLS does not know yet."""
         accounts = self._accounts
         if accounts is not None and accounts.enabled:
             return True
-        # The auth setting is stored in the catalog (the metadata group). It is unknown until this
-        # node first contacts that group's leader, and while the local replica has lost its state.
-        # A node that accepts plaintext can assume that auth is disabled, because auth cannot be
-        # enabled while any node accepts plaintext.
+        # The setting is unknown until this node first contacts the catalog's leader, and while its
+        # replica is rebuilding. A node that accepts plaintext can assume that auth is disabled,
+        # because auth cannot be enabled while any node accepts plaintext.
         return self._requires_tls and (accounts is None or self._fresh_at is None)
 
     @property
@@ -190,10 +182,7 @@ class Access:
 
     @property
     def log_time(self) -> int:
-        """The cluster's clock: the millisecond timestamp that leaders write into log entries. It is
-        read from this node's replica of the catalog (the metadata group), and is 0 if there is
-        none.
-        """
+        """The catalog's log time, or 0 without a replica of the catalog."""
         replica = self._replicas.get(CATALOG_GROUP)
         return 0 if replica is None else replica.log_time
 
@@ -240,9 +229,7 @@ class Access:
 
     @property
     def revoked_certificates(self) -> Mapping[str, RevokedCertificate]:
-        """The revoked certificates by serial number. The mapping is never modified in place: each
-        change creates a new one.
-        """
+        """The revoked certificates by serial number. Each change creates a new mapping."""
         accounts = self._accounts
         return NONE_REVOKED if accounts is None else accounts.revoked_certificates
 
@@ -257,7 +244,7 @@ class Access:
             return False
         roster = catalog.roster
         is_present = roster.named(name) is not None or name in roster.expected
-        return not is_present and any(one.name == name for one in roster.removed.values())
+        return not is_present and any(member.name == name for member in roster.removed.values())
 
     def token_end(self, token: str) -> int | Error | None:
         """Return the log time at which `token` expires, or an Error if it is invalid. Return None
@@ -274,7 +261,8 @@ class Access:
 
     def roles_of(self, name: str) -> list[Role]:
         """Return the roles of a user, or an empty list if the user does not exist."""
-        accounts, user = self._accounts, self.user(name)
+        accounts = self._accounts
+        user = self.user(name)
         return [] if accounts is None or user is None else accounts.roles_of(user)
 
     def name_of(self, number: int) -> str:
@@ -289,16 +277,12 @@ class Access:
 
     @property
     def can_issue(self) -> bool:
-        """Whether login tokens can be issued. This requires the signing key, which is generated
-        shortly after the first user is created.
-        """
+        """Whether the signing key exists. It is generated shortly after the first user."""
         accounts = self._accounts
         return accounts is not None and bool(accounts.state.token_key)
 
     def issue(self, identity: Identity, seconds: int, *, is_renewable: bool = False) -> str:
-        """Return a login token for the authenticated user `identity`. It expires after
-        `seconds`.
-        """
+        """Return a login token for `identity` that expires after `seconds`."""
         accounts = self._accounts
         assert accounts is not None
         end = self.log_time + seconds * 1000
@@ -306,7 +290,8 @@ class Access:
 
     def take_renewals(self, seconds: int) -> list[TokenRenewal]:
         """Return the due renewals of ``used_tokens``, whose lifetime is `seconds`, and clear it."""
-        accounts, tokens, self.used_tokens = self._accounts, self.used_tokens, set()
+        accounts = self._accounts
+        tokens, self.used_tokens = self.used_tokens, set()
         if accounts is None or self._directory.level < TOKEN_RENEWAL_LEVEL:
             return []
         due = [due_renewal(accounts, token, self.log_time, seconds * 1000) for token in tokens]
@@ -345,18 +330,15 @@ class Access:
         return self._compiled_permissions(accounts, identity)
 
     def known_permissions(self, identity: Identity | None) -> Permissions | None:
-        """Return the permissions of the user `identity` according to this node's copy of the
-        accounts, even if that copy is stale. Return None if `identity` is not a valid user.
-        """
+        """Return the possibly stale permissions of `identity`, or None for an invalid user."""
         permissions = None if identity is None else self.permissions(identity, allow_stale=True)
         return permissions if isinstance(permissions, Permissions) else None
 
     def _compiled_permissions(self, accounts: AccountTable, identity: Identity) -> Permissions:
-        """Return the combined permissions of all roles of the user `identity`. The result is cached
-        until a user or role changes.
-        """
+        """Return the union of the user's roles, which is cached until the accounts change."""
         if self._compiled_of is not accounts or self._compiled_version != accounts.version:
-            self._compiled_of, self._compiled_version = accounts, accounts.version
+            self._compiled_of = accounts
+            self._compiled_version = accounts.version
             self._compiled.clear()
         permissions = self._compiled.get(identity.number)
         if permissions is None:
@@ -389,7 +371,8 @@ class Access:
             partial(self.auditor.denied, request.connection, identity),
             self.config,
             user.name if user is not None and user.HasField("password") else "",
-            # On a leader, the retry of a denied command could follow later ones of its batch.
+            # Whether a denial is final. It always is on a leader, where the retry of a denied
+            # command could otherwise be applied after later commands of its batch.
             replica.is_leader or self.is_confirmed,
         )
 
@@ -403,9 +386,7 @@ class Access:
     def check_watch(
         self, connection: int, identity: Identity | None, created: WatchCreate
     ) -> Error | None:
-        """Return an error if the user `identity` may not watch the requested key range, or None if
-        the watch is allowed. `created` is the request that creates the watch.
-        """
+        """Return an error if `identity` may not create the watch `created`."""
         if not self.is_enforced:
             return None
         permissions = self.permissions(identity)
@@ -433,13 +414,10 @@ class Access:
     def check_capability(
         self, identity: Identity | None, capability: Capability | None
     ) -> Error | None:
-        """Return an error if the user `identity` lacks `capability`, else None. If `capability` is
-        None, any authenticated user is accepted.
-        """
+        """Return an error if `identity` lacks `capability`. None accepts any authenticated user."""
         if not self.is_enforced:
             return None
-        # Accept a stale copy of the permissions in these two cases, so that status requests still
-        # work while the catalog (the metadata group) has no leader.
+        # Status requests must still work while the catalog has no leader.
         permissions = self.permissions(identity, allow_stale=capability in (None, "status"))
         if isinstance(permissions, Error):
             return permissions

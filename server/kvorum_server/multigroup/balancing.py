@@ -21,18 +21,14 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 HAND_OVER_TICKS = 8
-"""The minimum number of ticks that this node waits after handing over one leadership for load
-balancing, before it hands over another.
-"""
+"""The minimum interval between two transfers that a node starts for balancing."""
 
 DOUBLINGS_MAX = 6
-"""The maximum number of times that the delay before a leadership transfer is doubled. The delay
-starts at ``preferred_leader_wait_ms`` and doubles after each failed transfer.
-"""
+"""How often failed transfers can double ``preferred_leader_wait_ms``."""
 
 
 class Balancing:
-    """Spreads replicas and leaders evenly across nodes. ``peers`` is the set of connected nodes."""
+    """The balancing state of one node. `peers` is the set of connected nodes."""
 
     def __init__(self, *, config: Config, peers: Collection[NodeId], fitness: Fitness) -> None:
         self._fitness = fitness
@@ -40,9 +36,7 @@ class Balancing:
         self._peers = peers
         self._ticks = 0
         self._absent_since: dict[NodeId, int] = {}
-        """Maps each unreachable member to the tick at which it was first found unreachable. Only
-        the node that plans replica moves fills this in.
-        """
+        """On the catalog's leader: the tick since which each member has been unreachable."""
         self._healthy_since: dict[GroupId, int] = {}
         """The tick since which each group's preferred leader has been ready to lead."""
         self._failed_transfers: dict[GroupId, int] = {}
@@ -52,14 +46,12 @@ class Balancing:
         self._replicas = 0
         self._targets: Targets = {}
         self._last_balanced_state: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
-        """The state of the cluster when ``plan`` last found nothing to move, or None. ``plan``
-        returns early while that state is unchanged.
-        """
+        """The inputs of ``plan`` when it last found nothing to move."""
         self.waiting_for = ""
         """Why replicas cannot be moved or added; empty if nothing is blocked."""
 
     def tick(self, ticks: int = 1) -> None:
-        """Add `ticks` to the count of elapsed timer ticks."""
+        """Count `ticks` elapsed ticks."""
         self._ticks += ticks
 
     # --- Catalog leader ---
@@ -81,23 +73,25 @@ class Balancing:
         # leader measures each absence from zero again, so data may move late but never early.
         absence_ticks_max = self._config.node_absence_ms_max // self._config.tick_ms
         lost = {
-            m
-            for m, since in self._absent_since.items()
+            member
+            for member, since in self._absent_since.items()
             if 0 < absence_ticks_max < self._ticks - since
         }
         full = replica.consensus.status().full_replicas
         able = connected.difference(map(replica.identity_of, full))
-        seen = (catalog.status().applied_index, connected, able, lost)
-        if seen == self._last_balanced_state:
+        state = (catalog.status().applied_index, connected, able, lost)
+        if state == self._last_balanced_state:
             return []
         replicas = catalog.replicas
         nodes = ring_nodes(roster, replicas=replicas, able=able, lost=lost)
         groups = roster.placements.keys() - {CATALOG_GROUP}
         if (nodes, replicas) != (self._nodes, self._replicas) or self._targets.keys() != groups:
-            self._nodes, self._replicas = nodes, replicas
+            self._nodes = nodes
+            self._replicas = replicas
             self._targets = target_nodes(
                 roster, nodes, partitions=bootstrap.partitions, replicas=replicas
             )
+        # A departing member is still on the ring only if too few other nodes can take over.
         names = [
             member.name
             for member in (roster.members[node.identity] for node in nodes)
@@ -106,7 +100,11 @@ class Balancing:
         needed = f"the partitions need {replicas} other nodes"
         self.waiting_for = f"{' and '.join(names)} cannot be drained: {needed}" if names else ""
         unable = [member.name for member in roster.eligible() if member.identity not in able]
-        if unable and not names and any(len(one) < replicas for one in self._targets.values()):
+        if (
+            unable
+            and not names
+            and any(len(target) < replicas for target in self._targets.values())
+        ):
             self.waiting_for = f"{' and '.join(unable)} must be reachable and have free disk space"
         changes = next_changes(
             roster,
@@ -116,13 +114,11 @@ class Balancing:
             connected=connected,
             moves_max=self._config.moving_groups_max,
         )
-        self._last_balanced_state = None if changes else seen
+        self._last_balanced_state = None if changes else state
         return [Submission(place_group=change) for change in changes]
 
     def stop_planning(self) -> None:
-        """Reset the state that is used to plan replica moves. Only the leader of the catalog (the
-        metadata group) plans moves, so call this when this node is not that leader.
-        """
+        """Discard the planning state, because this node does not lead the catalog."""
         self._absent_since.clear()
         self._nodes = ()
         self._last_balanced_state = None
@@ -150,13 +146,12 @@ class Balancing:
         if self._ticks - self._handed_over >= HAND_OVER_TICKS:
             self._handed_over = self._ticks
             del self._healthy_since[replica.group]
+            # Count a failure in advance. After a success, `keep` resets the count.
             self._failed_transfers[replica.group] = min(failures + 1, DOUBLINGS_MAX)
             hand_over(replica, self._peers, successor)
 
     def keep(self, group: GroupId) -> None:
-        """Cancel any planned leadership transfer for the Raft group `group`, and forget earlier
-        failed transfers.
-        """
+        """Cancel any planned transfer of `group`, and forget its failed transfers."""
         self._healthy_since.pop(group, None)
         self._failed_transfers.pop(group, None)
 

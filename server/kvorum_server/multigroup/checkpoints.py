@@ -21,17 +21,17 @@ FULL_DISK_MS = 1000
 """Interval between checkpoints while the disk is full."""
 
 PAUSED_MS = 5000
-"""The same interval while the history of recent deletes is about to be deleted."""
+"""The interval while deletes are paused until their history has been removed."""
 
 Action = Callable[[Outbox], None]
-"""A callback to run when a flush of the storage engine completes."""
+"""A callback for the completion of a flush."""
 
 
-def fair_share(sizes: Sequence[int], budget: int) -> int:
+def largest_cap(sizes: Sequence[int], budget: int) -> int:
     """Return the largest cap for which ``sum(min(size, cap) for size in sizes)`` is at most
     `budget`. If the sizes already fit without a cap, return `budget`.
 
-    >>> fair_share([10, 20], 100), fair_share([10, 200], 100), fair_share([10, 200, 300], 100)
+    >>> largest_cap([10, 20], 100), largest_cap([10, 200], 100), largest_cap([10, 200, 300], 100)
     (100, 90, 45)
     """
     left = budget
@@ -44,10 +44,7 @@ def fair_share(sizes: Sequence[int], budget: int) -> int:
 
 
 class Checkpoints:
-    """Schedules a node's storage engine flushes and checkpoints. A checkpoint makes the applied
-    state durable, so that the logs can be compacted. ``replicas`` maps groups to the node's
-    replicas.
-    """
+    """Schedules the engine flushes and the checkpoints of one node."""
 
     def __init__(self, config: Config, replicas: Mapping[GroupId, "Replica"]) -> None:
         self._config = config
@@ -64,25 +61,18 @@ class Checkpoints:
         self._is_disk_full = self._deletes_are_paused = False
         self._is_requested = False
         self.started = self.finished = 0
-        """Counters of the checkpoints since the node started: ``started`` counts those that have
-        begun, and ``finished`` counts those that have completed.
-        """
+        """The numbers of checkpoints that have begun and completed since startup."""
 
     def request(self) -> None:
-        """Request a checkpoint (a flush of the applied state to disk) at the next opportunity, even
-        if nothing has changed.
-        """
+        """Request a checkpoint, even if nothing has changed."""
         self._is_requested = True
 
     def check_logs(self, *, disk_full: bool, deletes_are_paused: bool) -> None:
-        """Request a checkpoint if any Raft log needs to be compacted. Called once per timer tick.
-
-        A checkpoint flushes the applied state to disk, which allows the applied log entries to be
-        deleted.
-        """
+        """Request a checkpoint if any log needs to be compacted. Called once per tick."""
         self._is_disk_full = disk_full
         # Between two steps of deletes, a flush contains no copies of deleted values.
-        self._is_requested |= self._deletes_are_paused and not deletes_are_paused
+        if self._deletes_are_paused and not deletes_are_paused:
+            self._is_requested = True
         self._deletes_are_paused = deletes_are_paused
         # A log needs to be compacted in two cases:
         # - It exceeds `log_bytes_max`, and so accepts no new entries. Check its actual size,
@@ -110,30 +100,15 @@ class Checkpoints:
         return self._log_bytes - before
 
     def rows_changed(self) -> None:
-        """Record that the storage engine has changes that the last checkpoint (flush to disk) does
-        not include.
-        """
+        """Record that the engine has rows that the last checkpoint does not include."""
         self._has_rows = True
 
     def after_flush(self, action: Action) -> None:
-        """Request a flush of everything written to the storage engine so far, and run `action` when
-        it completes.
-        """
+        """Request a flush of all rows written so far, and run `action` when it completes."""
         self._waiting.append(action)
 
     def start_when_due(self, now: int) -> None:
-        """Start a checkpoint (a flush of the applied state to disk) if one is due. Call this after
-        the applied changes are written to the storage engine.
-
-        A checkpoint is due in these cases:
-
-        - The entries appended since the last one have reached ``checkpoint_bytes`` or
-          ``checkpoint_entries``.
-        - Entries were appended, and the last checkpoint is older than ``checkpoint_age_ms``.
-        - A Raft log must be compacted, or :meth:`request` was called.
-        - The disk is full, data has changed, and a second has passed. Deleted data frees its space
-          only after a checkpoint.
-        """
+        """Start a checkpoint if one is due. The applied rows must be in the engine."""
         if self._begun_at is None:
             self._begun_at = now
         config = self._config
@@ -144,6 +119,7 @@ class Checkpoints:
             or (self._log_entries > 0 and now - self._begun_at >= config.checkpoint_age_ms)
             or self._is_overdue
             or self._is_requested
+            # Deleted data frees its space only after a checkpoint.
             or (self._is_disk_full and self._has_rows and now - self._begun_at >= full_disk_ms)
         )
         if not due or self._wanted:
@@ -173,7 +149,7 @@ class Checkpoints:
             (replica, index)
             for group, (space, index) in noted.items()
             if (replica := self._replicas.get(group)) is not None
-            # Installing a snapshot gives the replica a new storage id (`space`).
+            # Installing a snapshot gives the replica a new space.
             and replica.space == space
             and not replica.consensus.rebuilding
         ]
@@ -181,7 +157,7 @@ class Checkpoints:
         # This record and the log compactions below are stored in one atomic write.
         outbox.records.append(CheckpointTaken(applied))
         sizes = [replica.consensus.log_bytes for replica in self._replicas.values()]
-        bytes_max = fair_share(sizes, self._config.log_bytes_max)
+        bytes_max = largest_cap(sizes, self._config.log_bytes_max)
         for replica, index in saved:
             replica.compact_log(index, bytes_max, outbox)
 
@@ -196,9 +172,7 @@ class Checkpoints:
         return self._last_flush
 
     def done(self, flush: int, outbox: Outbox) -> None:
-        """Handle the completion of the storage engine flush with the number `flush`: run the
-        callbacks that waited for it.
-        """
+        """Run the actions that waited for `flush`."""
         assert flush == self._last_flush, "only one flush may run at a time"
         assert self._in_flight is not None, "no flush is running"
         actions, self._in_flight = self._in_flight, None

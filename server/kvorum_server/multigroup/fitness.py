@@ -57,9 +57,10 @@ class Fitness:
         self.own = FitnessReport(0, False, False, (), self._interval_ms * 5 // 2)
         self._reports: dict[NodeId, FitnessReport] = {}
         self._expires_at: dict[NodeId, int] = {}
-        """In ticks, which do not advance while this node is paused."""
+        """The tick at which each report expires. Ticks do not advance while this node is paused."""
         self._ticks = self._send_at = self._fast_at = 0
         self._links_count_at: dict[NodeId, int] = {}
+        """The tick from which each peer's links count (see ``CONNECT_TIMEOUTS``)."""
         self._had_slow_disk = False
         self._outranked_since: dict[GroupId, int] = {}
         self._stalls = RecentStalls(config)
@@ -90,7 +91,8 @@ class Fitness:
         is_slow = sync_ticks >= self._config.slow_sync_ticks
         if not is_slow:
             self._fast_at = ticks
-        sync_ms, links = sync_ticks * self._config.tick_ms, tuple(self._expires_at)
+        sync_ms = sync_ticks * self._config.tick_ms
+        links = tuple(self._expires_at)
         self.own = FitnessReport(sync_ms, is_slow, lacks_accounts, links, before.valid_ms)
         if rank(self.own) != rank(before):
             self._send_at = 0
@@ -104,8 +106,13 @@ class Fitness:
 
     def update_replicas(self, replicas: Mapping[GroupId, Replica]) -> None:
         """Set the attributes of `replicas` that describe slow disks."""
-        own, tick_ms, had_slow_disk = self.own, self._config.tick_ms, self._had_slow_disk
-        self._had_slow_disk = own.is_slow or any(one.is_slow for one in self._reports.values())
+        own = self.own
+        tick_ms = self._config.tick_ms
+        had_slow_disk = self._had_slow_disk
+        self._had_slow_disk = own.is_slow or any(
+            report.is_slow for report in self._reports.values()
+        )
+        # After the last disk has recovered, one more pass resets the attributes.
         if not (self._had_slow_disk or had_slow_disk):
             return
         stays_slow = self._ticks - self._fast_at >= self._config.election_ticks_max
@@ -129,8 +136,11 @@ class Fitness:
 
     def _quorum_ms(self, replica: Replica) -> int:
         """Return the slowest sync of a peer in the fastest quorum that can elect `replica`."""
-        configuration, voters, slowest = replica.consensus.configuration, {replica.replica}, 0
-        for voter, sync_ms in sorted(self._slow_ms(configuration).items(), key=lambda one: one[1]):
+        configuration = replica.consensus.configuration
+        voters = {replica.replica}
+        slowest = 0
+        fastest_first = sorted(self._slow_ms(configuration).items(), key=lambda pair: pair[1])
+        for voter, sync_ms in fastest_first:
             if not can_elect(configuration, voters):
                 voters.add(voter)
                 slowest = sync_ms
@@ -177,9 +187,9 @@ class Fitness:
             if peer in self._reports and self._ticks >= self._links_count_at[peer]
         }
         return {
-            frozenset((one, other))
-            for one, other in permutations(settled, 2)
-            if settled[other] not in self._reports[settled[one]].links
+            frozenset((first, second))
+            for first, second in permutations(settled, 2)
+            if settled[second] not in self._reports[settled[first]].links
         }
 
     def may_lead(self, peer: NodeId) -> bool:
@@ -202,7 +212,9 @@ class Fitness:
         leaders = [replica for replica in replicas.values() if replica.is_leader]
         # The peers' last syncs may predate a fault of all disks. A commit without this node's copy
         # proves that they are faster now.
-        is_outpaced = any(one.consensus.commit > one.consensus.log.durable for one in leaders)
+        is_outpaced = any(
+            leader.consensus.commit > leader.consensus.log.durable for leader in leaders
+        )
         started = []
         for replica in leaders:
             successors = self._successors(replica, better)
@@ -230,7 +242,8 @@ class Fitness:
 
     def _successors(self, replica: Replica, better: set[NodeId]) -> list[NodeId]:
         """Return the best voters among `better`, if they can be elected without a slow disk."""
-        status, own = replica.consensus.status(), self.own
+        status = replica.consensus.status()
+        own = self.own
         fast: dict[int, NodeId] = {}
         for member, peer in reachable(replica, self._reports).items():
             report = self._reports.get(peer, own)
@@ -246,7 +259,7 @@ class Fitness:
             for voter in status.configuration.voters
             if voter in able and fast.get(voter) in better and status.matched[voter] >= index_min
         }
-        return [peer for peer, one in ranks.items() if one == min(ranks.values())]
+        return [peer for peer, peer_rank in ranks.items() if peer_rank == min(ranks.values())]
 
     def _reason(self) -> str:
         if self.own.lacks_accounts:

@@ -1,8 +1,7 @@
-"""Sends internal commands from this node to the leader of any Raft group, and handles the
-responses.
+"""Sends a node's own commands to the leader of any group, and handles the responses.
 
-Groups need to send commands to each other. For example, each group reports its members to the group
-that stores the cluster's metadata, and a transaction must finish in all of its groups.
+For example, each group reports its members to the catalog, and a transaction must finish in all of
+its groups.
 
 One such command is a *call*. A call is handled like a client request. It is sent to the presumed
 leader, which responds after it has applied the command. A node that is not the leader rejects the
@@ -36,27 +35,21 @@ if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
 HOPS_MAX = 3
-"""The maximum number of nodes that are tried, one after another, to deliver one request to a Raft
-group's leader.
-"""
+"""The number of nodes that one call tries in order to reach the leader."""
 
 RETRY_TICKS_MIN = 20
-"""The minimum number of ticks before an unanswered request to another Raft group is sent again. If
-responses are slow, the interval grows to twice the latest response time.
-"""
+"""The minimum wait before a retry. It grows to twice the latest response time."""
 
 CALL_TIMEOUT_TICKS = 120
-"""The number of ticks after which an unanswered request to a Raft group's leader is forgotten. A
-later response is ignored. Long election timeouts extend it.
+"""The age at which a call is forgotten. Long election timeouts extend it.
 
 This is longer than ``RETRY_TICKS_MIN`` because a response can take two round trips on a slow
 network: one to the leader, and one from the leader to its followers.
 """
 
 FOLLOW_UPS_MAX = 1024
-"""The maximum number of follow-up commands of one type that a partition may have queued or in
-flight. A follow-up command records another group's response, such as the outcome of a transaction,
-in the partition's own log.
+"""The limit on a partition's queued or uncommitted follow-ups of one type. A *follow-up* records
+another group's response, such as a transaction's outcome, in the partition's own log.
 """
 
 ResultCallback = Callable[[Result], None]
@@ -64,7 +57,7 @@ ResultCallback = Callable[[Result], None]
 
 @dataclass(slots=True)
 class GroupRequest:
-    """A command that this node has sent to the leader of a Raft group. Its response is pending."""
+    """A call that awaits its response."""
 
     group: GroupId
     commands: bytes
@@ -72,19 +65,14 @@ class GroupRequest:
     begun_at: int
     """The tick at which the call started."""
     deferred: bytes = b""
-    """The name under which this request's retry timer is stored, or empty if it has no retry timer.
-    Only the requests that finish cross-partition transactions have one.
-    """
+    """The ``DeferredRequest.name`` of the call, or empty."""
     hops: int = 0
     is_overdue: bool = False
 
 
 class GroupRequests:
-    """Sends commands that this node generates itself to the leaders of Raft groups. Also handles
-    such commands from other nodes.
-
-    `peers` is the set of connected nodes.
-
+    """The outgoing and incoming calls of one node. `activate` includes a replica in the current
+    turn.
     All these commands are idempotent, and the code that sends one retries until it observes the
     effect. This class may therefore drop a command. It does so after a few redirects that reach no
     leader, or immediately after a BUSY error.
@@ -99,9 +87,6 @@ class GroupRequests:
         peers: Collection[NodeId],
         activate: Callable[["Replica"], object],
     ) -> None:
-        """Start with no pending requests. `activate` is a callback that marks a replica as having
-        work, so that the ReplicaManager processes it.
-        """
         self._timeout_ticks = max(CALL_TIMEOUT_TICKS, 3 * election_ticks)
         self._activate = activate
         self._identity = identity
@@ -113,20 +98,14 @@ class GroupRequests:
         self._leaders: dict[GroupId, NodeId] = {}
         """The node that last responded as the leader of each group."""
         self._served: dict[int, tuple[NodeId, int]] = {}
-        """The requests for Raft group leaders that this node has received and not yet answered.
-        Maps this node's id for each request to (sending node, the sender's id for the request).
-        """
+        """The (sender, sender's number) of each unanswered incoming call, by local number."""
         self._own: list[Envelope] = []
         self._deferred_requests: dict[bytes, int] = {}
-        """The retry timers of the requests that finish cross-partition transactions. Maps the name
-        of each request to the tick at which it may be sent again.
-        """
+        """The tick at which each deferred request may be sent again, by name."""
         self._retry_ticks = RETRY_TICKS_MIN
 
     def tick(self) -> None:
-        """Advance by one timer tick, and expire retry timers and unanswered requests to Raft group
-        leaders. This method does not resend an expired request; the code that sent it must do so.
-        """
+        """Expire retry timers and unanswered calls. The sender of a call must resend it."""
         self._ticks += 1
         for number, call in list(self._calls.items()):
             age = self._ticks - call.begun_at
@@ -159,17 +138,12 @@ class GroupRequests:
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Send the requests that finish a partition's cross-partition transactions, such as a query
-        for a transaction's outcome. `replica` must be the leader of that partition.
-
-        The requests come from ``StateMachine.deferred_requests`` and go to the participants of each
-        transaction. Call this method regularly, because it also retries unanswered requests.
-        """
-
+        """Send or retry the ``StateMachine.deferred_requests`` of the leader `replica`."""
         # An unfinished transaction holds locks that clients may be waiting for, so its request is
         # retried while it is needed: at the next tick if the request was dropped, or after the
         # retry interval if it is unanswered.
-        in_flight, follow_ups = self._deferred_requests, replica.requests.follow_ups
+        in_flight = self._deferred_requests
+        follow_ups = replica.requests.follow_ups
         retry_at = self._ticks + self._retry_ticks
         if follow_ups:
             in_flight.update(dict.fromkeys(follow_ups, retry_at))
@@ -201,19 +175,14 @@ class GroupRequests:
             )
 
     def _leader_of(self, group: GroupId) -> NodeId | None:
-        """Return the node to which a command for the Raft group `group` should be sent. Prefer the
-        presumed leader, then another connected node with a replica. Return None if there is
-        neither.
-        """
+        """Return the presumed leader of `group`, or else another connected holder, or None."""
         leader = self._directory.leader_of(group) or self._leaders.get(group)
         return leader or self._holder(group, self._identity)
 
     def _holder(self, group: GroupId, tried: NodeId) -> NodeId | None:
-        """Choose a connected node that has a replica of `group`, or return None if there is none.
-        The node `tried` is excluded. Successive requests rotate through the candidates.
-        """
+        """Return a connected holder of `group` other than `tried`. Successive calls rotate."""
         holders = self._directory.holders(group)
-        reachable = [one for one in holders if one != tried and one in self._peers]
+        reachable = [holder for holder in holders if holder != tried and holder in self._peers]
         return reachable[self._last_number % len(reachable)] if reachable else None
 
     def _send(self, number: int, call: GroupRequest, target: NodeId | None, outbox: Outbox) -> None:
@@ -240,6 +209,7 @@ class GroupRequests:
             return
         result = Result.FromString(response.result)
         error = result.error
+        # Success and the codes below NOT_LEADER are final results, which only the leader returns.
         if error.code < NOT_LEADER and error.code != WRONG_GROUP:
             self._leaders[call.group] = peer
             del self._calls[response.number]
@@ -255,9 +225,6 @@ class GroupRequests:
         self._send(response.number, call, target, outbox)
 
     def _adapt_retry_interval(self, delay_ticks: int) -> None:
-        """Adjust the retry interval for requests to Raft group leaders, after a response that took
-        `delay_ticks` ticks.
-        """
         # Aim for twice the response time. The interval rises immediately, but falls by at most one
         # tick per response.
         wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
@@ -266,12 +233,7 @@ class GroupRequests:
     # --- Incoming calls ---
 
     def receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Proposed | None:
-        """Handle a message from `peer`: either a command for a Raft group's leader (GroupCall) or
-        the response to such a command (GroupAnswer).
-
-        For a command, return a ``Proposed`` event, which the node handles like a client's request.
-        For a response, return None.
-        """
+        """Handle a GroupAnswer and return None, or return a GroupCall as a request to execute."""
         message = envelope.message
         if isinstance(message, GroupAnswer):
             self._handle_response(message, peer, outbox)
@@ -282,15 +244,13 @@ class GroupRequests:
         return Proposed(NODES, envelope.group, (self._last_number,), message.commands)
 
     def take_own(self) -> list[Envelope]:
-        """Return the queued messages whose sender and recipient are both this node, and clear that
-        queue.
-        """
+        """Remove and return the messages from this node to itself."""
         own, self._own = self._own, []
         return own
 
     @property
     def has_pending(self) -> bool:
-        """Whether any request to a group leader, or any retry timer, is pending."""
+        """Whether any call or retry timer is pending."""
         return bool(self._calls or self._deferred_requests)
 
     @property
@@ -299,10 +259,7 @@ class GroupRequests:
         return bool(self._own)
 
     def send_responses(self, outbox: Outbox) -> None:
-        """Send a GroupAnswer message for each node-generated command whose result is in
-        ``outbox.replies``, and remove those results from there. Each message goes to the node that
-        sent the command.
-        """
+        """Move the results of incoming calls from ``outbox.replies`` into GroupAnswer messages."""
         for connection, group in [place for place in outbox.replies if place[0] == NODES]:
             reply = outbox.replies.pop((connection, group))
             for request, result in zip(reply.ids, reply.results, strict=True):

@@ -1,10 +1,10 @@
-"""Chooses the next leader of a Raft group and transfers leadership to it (Raft thesis, 3.10).
+"""Chooses the next leader of a group and transfers leadership to it (Raft thesis, 3.10).
 
 A node transfers leadership in these cases:
 
 - It is shutting down.
 - Its disk is full.
-- It has no usable copy of the cluster's metadata, for example while that copy is being rebuilt.
+- It has no usable copy of the catalog, for example while that copy is being rebuilt.
 - Another node is fitter (see ``fitness.py``).
 - An operator requests the transfer.
 - Another node should lead so that the load is balanced (see ``balancing.py``).
@@ -17,12 +17,7 @@ from kvorum_server.types import NodeId, ReplicaId
 
 
 def reachable(replica: Replica, connected: Collection[NodeId]) -> dict[ReplicaId, NodeId]:
-    """Return the reachable members of a Raft group, as a mapping from replica id to node id.
-    `replica` must be the group's leader, and is always included.
-
-    Another member is reachable if its node is in `connected` and it has responded to the leader
-    recently.
-    """
+    """Return the leader `replica` and each `connected` member that has responded recently."""
     status = replica.consensus.status()
     # A crashed process closes its connection immediately. A failed machine does not, so it is
     # detected only when its responses time out.
@@ -62,9 +57,7 @@ def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | 
 
 
 def leave_full_disk(replica: Replica, connected: Collection[NodeId]) -> None:
-    """Transfer the leadership of `replica` to a connected voter that has free disk space. Called
-    when this node's disk is full.
-    """
+    """Transfer the leadership of `replica` to a connected voter that has free disk space."""
     status = replica.consensus.status()
     with_space = map(status.configuration.identity_of, status.replicas_with_space)
     hand_over(replica, set(connected).intersection(with_space), None)

@@ -69,9 +69,7 @@ ONLY_PARTITION: GroupId = 1
 
 
 class SecretSource(Protocol):
-    """A source of random bytes for secrets: a ``random.SystemRandom`` in production, or a seeded
-    ``random.Random`` in the simulator.
-    """
+    """A ``random.SystemRandom`` in production, or a seeded ``random.Random`` in the simulator."""
 
     def randbytes(self, count: int, /) -> bytes:
         """Return `count` unpredictable bytes."""
@@ -79,11 +77,7 @@ class SecretSource(Protocol):
 
 
 class MembershipManager:
-    """Changes the members of the Raft groups that this node leads to match the cluster's metadata.
-    Also deletes this node's replicas that have been removed from their groups.
-
-    `peers` is the set of connected nodes.
-    """
+    """The membership changes of one node. `peers` is the set of connected nodes."""
 
     def __init__(
         self,
@@ -107,13 +101,9 @@ class MembershipManager:
         self._fitness = fitness
         self._balancing = Balancing(config=config, peers=peers, fitness=fitness)
         self.address = ""
-        """The address to store for this node in the cluster's member list. If it is empty, the
-        stored address is kept.
-        """
+        """This node's new address for the catalog, or empty to keep the stored one."""
         self.backup_records: Sequence[RecordBackup] = ()
-        """Unsent commands that store the times of backups in the cluster's metadata. ``tick``
-        periodically sends them to the leader of the metadata group and clears this attribute.
-        """
+        """Unsent backup times. ``tick`` sends them to the catalog."""
         self.token_renewals: list[TokenRenewal] = []
         """Unsent renewals of tokens. ``tick`` sends them too."""
         self._ticks = self._checked_at = 0
@@ -121,12 +111,11 @@ class MembershipManager:
         self._seen: dict[GroupId, Configuration] = {}
         """Each replica's applied configuration at the last membership check."""
         self._is_releasing = False
+        """Whether removed users may have further sessions or leases to release."""
         self._settled: set[GroupId] = set()
         """Groups that needed no action at the last check. They are checked less often."""
         self._up_to_date: dict[GroupId, tuple[Configuration, int]] = {}
-        """A cache of the Raft groups that were found to need no membership change. Maps each group
-        to its configuration and the version of its desired member list at that time.
-        """
+        """The configuration and the placement's version at which each group needed no change."""
 
     # --- Every tick ---
 
@@ -138,7 +127,8 @@ class MembershipManager:
         checks_all_groups = self._ticks >= self._next_check_at()
         self._balancing.tick()
         if checks_all_groups:
-            self._checked_at, self._seen_catalog = self._ticks, self._directory.catalog_index
+            self._checked_at = self._ticks
+            self._seen_catalog = self._directory.catalog_index
             self._balance(outbox)
             self._describe(outbox)
             self._reach_initial_level(outbox)
@@ -148,11 +138,12 @@ class MembershipManager:
                 self.call(Submission(record_backup=record), outbox)
             self.backup_records = ()
             if self.token_renewals:
-                renewals, self.token_renewals = RenewTokens(renewals=self.token_renewals), []
+                renewals = RenewTokens(renewals=self.token_renewals)
+                self.token_renewals = []
                 self.call(Submission(renew_tokens=renewals), outbox)
         if checks_all_groups or (
             self._is_releasing
-            and not any(one.has_backlog for one in self._replicas.by_group.values())
+            and not any(replica.has_backlog for replica in self._replicas.by_group.values())
         ):
             catalog = self._directory.catalog
             self._is_releasing = (
@@ -193,9 +184,7 @@ class MembershipManager:
             self.call(command, outbox)
 
     def _next_check_at(self) -> int:
-        """Return the timer tick at which this node next checks the membership of all its Raft
-        groups. Checks are aligned with the ticks at which heartbeats are sent.
-        """
+        """Return the tick of the next check of all groups. It coincides with heartbeats."""
         is_idle = self._seen_catalog == self._directory.catalog_index and not any(
             replica.is_leader for replica in self._replicas.by_group.values()
         )
@@ -203,18 +192,12 @@ class MembershipManager:
         return (self._checked_at // every + 1) * every
 
     def advance(self, ticks: int) -> None:
-        """Add `ticks` to the tick count without running membership checks. Used for ticks that an
-        idle node slept through, in which no check was due.
-        """
+        """Count `ticks` skipped ticks, in which no check was due."""
         self._ticks += ticks
         self._balancing.tick(ticks)
 
     def _reconcile(self, replica: Replica, outbox: Outbox) -> None:
-        """Propose the next membership change for a Raft group, if its actual members differ from
-        the desired ones. `replica` must be the group's leader.
-
-        The desired members are stored in the cluster's metadata.
-        """
+        """Propose the next step towards the placement of the group that `replica` leads."""
         catalog = self._directory.catalog
         self._settled.discard(replica.group)
         if catalog is None:
@@ -254,10 +237,9 @@ class MembershipManager:
             outbox.transitions.append(replica.transition("members change", details))
 
     def _balance(self, outbox: Outbox) -> None:
-        """Transfer the leadership of each Raft group that another node should lead. If this node
-        leads the metadata group, also propose moves that balance the partitions across nodes.
-        """
-        catalog, bootstrap = self._directory.catalog, self._replicas.bootstrap
+        """Transfer leaderships to preferred leaders. On the catalog's leader, also plan moves."""
+        catalog = self._directory.catalog
+        bootstrap = self._replicas.bootstrap
         if catalog is None or bootstrap is None:
             return
         for group, replica in self._replicas.by_group.items():
@@ -274,17 +256,16 @@ class MembershipManager:
                     self._balancing.stop_planning()
 
     def _successor(self, replica: Replica, catalog: CatalogMachine) -> NodeId | None:
-        """Return the node that should take over from `replica` as the leader of its Raft group.
-        Return None if `replica` is not the leader or should remain the leader.
-        """
+        """Return the node that should take over the leadership from `replica`, or None."""
         roster = catalog.roster
-        if not replica.is_leader or (replica.group == CATALOG_GROUP) == roster.is_spread:
+        if not replica.is_leader:
             return None
-        leader = (
-            roster.preferred_leader(replica.group)
-            if roster.is_spread
-            else self._directory.leader_of(ONLY_PARTITION)
-        )
+        is_catalog = replica.group == CATALOG_GROUP
+        leader = None
+        if roster.is_spread and not is_catalog:
+            leader = roster.preferred_leader(replica.group)
+        elif is_catalog and not roster.is_spread:
+            leader = self._directory.leader_of(ONLY_PARTITION)
         return None if leader == self._identity else leader
 
     def _notify_removed(self, replica: Replica, before: Configuration, outbox: Outbox) -> None:
@@ -300,12 +281,10 @@ class MembershipManager:
                 )
 
     def _report(self, replica: Replica, outbox: Outbox) -> None:
-        """Send the current voters and learners of the group of `replica` to the catalog (the
-        metadata group). Do nothing if the catalog already has them or a joint configuration is
-        active.
-        """
+        """Send the configuration of `replica` to the catalog, unless it is known or joint."""
         catalog = self._directory.catalog
-        index, configuration = replica.applied_configuration_index, replica.applied_configuration
+        index = replica.applied_configuration_index
+        configuration = replica.applied_configuration
         if catalog is None or configuration.is_joint:
             return
         known = catalog.roster.reports.get(replica.group)
@@ -316,15 +295,15 @@ class MembershipManager:
             index=index,
             version=configuration.version,
             voters=[configuration.identity_of(voter) or 0 for voter in configuration.voters],
-            learners=[configuration.identity_of(one) or 0 for one in configuration.learners],
+            learners=[
+                configuration.identity_of(learner) or 0 for learner in configuration.learners
+            ],
             next_replica=configuration.next_replica,
         )
         self.call(Submission(report_group=ReportGroup(report=report)), outbox)
 
     def _describe(self, outbox: Outbox) -> None:
-        """Update this node's entry in the cluster's member list if it is out of date. The entry has
-        its address, zone, weight and highest supported feature level (format version).
-        """
+        """Update this node's entry in the catalog if it is out of date."""
         catalog = self._directory.catalog
         known = None if catalog is None else catalog.roster.members.get(self._identity)
         if known is None or known.leaving_since:
@@ -338,15 +317,14 @@ class MembershipManager:
             weight=self._config.weight,
         )
         recorded = (known.address, known.supported_level, known.zone, known.weight)
-        now = (described.address, described.supported_level, described.zone, described.weight)
-        if recorded != now:
+        actual = (described.address, described.supported_level, described.zone, described.weight)
+        if recorded != actual:
             self.call(Submission(set_member=described), outbox)
 
     def _reach_initial_level(self, outbox: Outbox) -> None:
-        """Request that the cluster's feature level (format version) be raised to the level chosen
-        when the cluster was created. Do nothing until all members support that level.
-        """
-        catalog, bootstrap = self._directory.catalog, self._replicas.bootstrap
+        """Request the feature level of the bootstrap record once all members support it."""
+        catalog = self._directory.catalog
+        bootstrap = self._replicas.bootstrap
         if catalog is None or bootstrap is None or catalog.level >= bootstrap.level:
             return
         # Every node sends this command, not only the catalog's leader, because that leader may run
@@ -355,11 +333,7 @@ class MembershipManager:
             self.call(Submission(raise_level=RaiseLevel(level=bootstrap.level)), outbox)
 
     def _generate_token_key(self, outbox: Outbox) -> None:
-        """Generate the key that signs login tokens as soon as there are users. Only the leader of
-        the catalog (the metadata group) does this.
-
-        Users need the key to log in as soon as auth is enabled.
-        """
+        """On the catalog's leader, generate the signing key, so that it precedes enabling auth."""
         catalog = self._directory.catalog
         if catalog is None or not catalog.needs_token_key:
             return
@@ -368,11 +342,12 @@ class MembershipManager:
             self.call(Submission(set_token_key=SetTokenKey(key=key)), outbox)
 
     def _is_removed(self, replica: Replica) -> bool:
-        """Return whether `replica` was removed from its Raft group, or never became a member.
+        """Return whether `replica` was removed from its group, or never became a member.
 
         A replica never becomes a member if the membership change that adds it is not committed.
         """
-        applied, index = replica.applied_configuration, replica.applied_configuration_index
+        applied = replica.applied_configuration
+        index = replica.applied_configuration_index
         # A peer has reported the removal, or this replica has applied the removal itself.
         if replica.was_removed or applied.has_lost(replica.replica):
             return True
@@ -388,11 +363,7 @@ class MembershipManager:
         return not is_member and (is_known or self._is_orphaned(replica))
 
     def _is_orphaned(self, replica: Replica) -> bool:
-        """Return whether `replica` is a learner that was probably removed from its Raft group,
-        because no leader has contacted it for ``ORPHAN_TIMEOUTS`` election timeouts.
-
-        Always return False for the catalog (the metadata group).
-        """
+        """Return whether `replica` is a learner without leader contact for ``ORPHAN_TIMEOUTS``."""
         is_voter = replica.replica in replica.consensus.configuration.all_voters()
         timeout = ORPHAN_TIMEOUTS * self._config.election_ticks_max
         is_silent = replica.consensus.elapsed >= timeout
@@ -405,10 +376,7 @@ class MembershipManager:
     # --- Calls ---
 
     def join_requested(self, event: JoinRequested, outbox: Outbox) -> None:
-        """Handle a node's request to join the cluster by proposing that node as a new member.
-        Ignore the request unless an operator has registered the node with ``kvorum member add`` or
-        ``kvorum member replace``.
-        """
+        """Propose the node as a member, if an operator has added its name to the catalog."""
         catalog = self._directory.catalog
         if catalog is None or event.name not in catalog.roster.expected:
             return
@@ -423,9 +391,7 @@ class MembershipManager:
         self.call(Submission(join_member=join), outbox)
 
     def call(self, submission: Submission, outbox: Outbox) -> None:
-        """Send the command `submission` to the leader of the Raft group that stores the cluster's
-        metadata. The result is ignored.
-        """
+        """Send `submission` to the catalog's leader, and ignore the result."""
         self._calls.call(CATALOG_GROUP, submission, outbox)
 
     # --- Creating and removing replicas ---
@@ -461,9 +427,7 @@ class MembershipManager:
         return replica
 
     def end(self, replica: Replica, outbox: Outbox) -> None:
-        """Remove a replica that is no longer a member of its group, with its log and stored
-        data.
-        """
+        """Remove a replica that is no longer a member, with its log and state."""
         outbox.transitions.append(replica.transition("replica removed", {}))
         self._replicas.retire(replica, outbox)
 
@@ -473,7 +437,8 @@ class MembershipManager:
         """On the catalog's leader, return why auth cannot be enabled, or None. This node must
         accept only TLS and be connected to every other member.
         """
-        config, catalog = self._config, self._directory.catalog
+        config = self._config
+        catalog = self._directory.catalog
         if not config.tls_certificate:
             return "nodes need TLS: give them certificates (kvorum cert)"
         if config.tls_plain != "refused":
@@ -499,9 +464,7 @@ class MembershipManager:
         return identity in self._alive(self._replicas.by_group[CATALOG_GROUP]).values()
 
     def removal_obstacle(self, identity: NodeId) -> str | None:
-        """Return an error message if removing the node `identity` would leave a Raft group without
-        a quorum or move a replica to an unreachable node. Call this on the leader of the catalog.
-        """
+        """On the catalog's leader, return why the node `identity` cannot be removed, or None."""
         alive = self._alive(self._replicas.by_group[CATALOG_GROUP]).values()
         catalog = self._directory.catalog
         is_spread = catalog is not None and catalog.roster.is_spread
@@ -514,7 +477,8 @@ class MembershipManager:
                 )
         # With several partitions, check only the catalog. The node's partition replicas are moved
         # to other nodes before the node is removed.
-        for group, replica in sorted(self._replicas.by_group.items())[: 1 if is_spread else None]:
+        for group in [CATALOG_GROUP] if is_spread else sorted(self._replicas.by_group):
+            replica = self._replicas.by_group[group]
             configuration = replica.consensus.configuration
             remaining = tuple(
                 voter

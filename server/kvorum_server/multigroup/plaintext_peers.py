@@ -11,24 +11,18 @@ from kvorum_server.types import Contact, NodeId
 
 
 class PlaintextPeers:
-    """Records whether each peer accepts connections without TLS, as the peer reported when it last
-    connected.
-    """
+    """The value that each peer reported when it last connected."""
 
     def __init__(self) -> None:
         self._accepts: dict[NodeId, bool | None] = {}
 
     def connected(self, event: PeerConnected) -> None:
-        """Handle a new peer connection by storing whether that peer accepts connections without
-        TLS. Auth cannot be enabled while any member accepts such connections.
-        """
+        """Record the peer's value."""
         # The value stays current: a peer must restart to change it, and then connects again.
         self._accepts[event.peer] = event.accepts_plaintext
 
     def obstacle(self, members: Iterable[Contact]) -> str | None:
-        """Return an error message that names the first of `members` that may accept connections
-        without TLS, or None if there is none. Such a member prevents enabling auth.
-        """
+        """Return a message about the first of `members` that may accept plaintext, or None."""
         for member in members:
             accepts = self._accepts.get(member.identity, False)
             if accepts is None:

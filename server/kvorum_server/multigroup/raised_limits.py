@@ -14,7 +14,8 @@ def follow_limits(catalog: CatalogMachine, replicas: Iterable[Replica]) -> Submi
     Return a command for the catalog if a partition has higher limits. After a forced recovery, the
     catalog may have lost a raise.
     """
-    wanted, lost = limits_of(catalog.config), {}
+    wanted = limits_of(catalog.config)
+    lost = {}
     for replica in replicas:
         if not replica.is_leader:
             continue

@@ -45,7 +45,7 @@ Steps = Generator[None, None, str]
 
 
 def stranded_ms(config: Config) -> int:
-    """Return how long a follower must have lacked committed entries."""
+    """Return how long a follower must have lacked committed entries to be stranded."""
     # The staleness bound of a current follower is several heartbeats old.
     return max(STRANDED_MS, 3 * config.election_ticks_max * config.tick_ms)
 
@@ -100,7 +100,8 @@ class Reclaims:
 
     def tick(self, now: int, tick: Ticked, outbox: Outbox) -> bool:
         """Advance the run and the requests. Return whether any of them is unfinished."""
-        self._now, self._tick = now, tick
+        self._now = now
+        self._tick = tick
         if self._run is None and (self._is_wanted or self._is_due()):
             self._run = self._free_space()
         if self._run is not None:
@@ -128,8 +129,10 @@ class Reclaims:
 
     def emit(self, effects: Effects) -> None:
         """Add the pending rewrite and results to `effects`."""
-        effects.rewrite, effects.reclaimed = self._must_rewrite, tuple(self._results)
-        self._must_rewrite, self._results = False, []
+        effects.rewrite = self._must_rewrite
+        effects.reclaimed = tuple(self._results)
+        self._must_rewrite = False
+        self._results = []
         self.has_work = self._batches > 0
 
     # --- Requests ---
@@ -142,7 +145,8 @@ class Reclaims:
             return ""
         # A running compaction, a snapshot or the copies of deleted values need space only briefly.
         for pause_ms in RETRY_PAUSES_MS:
-            if not (yield from self._await_run()):
+            error = yield from self._await_run()
+            if not error:
                 return ""
             retry_at = self._now + pause_ms
             while self._now < retry_at:
@@ -152,7 +156,8 @@ class Reclaims:
     def _await_run(self) -> Steps:
         # A run that has already started may have missed the request's compaction. All requests that
         # arrive during a run therefore share the next one.
-        self._is_wanted, started = True, self._started
+        self._is_wanted = True
+        started = self._started
         while self._finished <= started:
             yield
         return self._error
@@ -165,45 +170,53 @@ class Reclaims:
             return
         self._stranded += stranded
         deadline = self._now + CATCH_UP_MS
-        for key in [MetaRow.key(one.space) for one in stranded]:
+        for key in [MetaRow.key(replica.space) for replica in stranded]:
             while self._engine.get(key) and self._now < deadline:
                 yield
 
     def _find_stranded(self) -> Generator[None, None, list[Replica]]:
         # A replica must stay stranded for a whole election timeout, so that it notices a failed
         # leader first. Count ticks, because the clock also advances while the process is paused.
-        config, timeout = self._config, self._config.election_ticks_max
+        config = self._config
+        timeout = config.election_ticks_max
         ticks_min = stranded_ms(config) // config.tick_ms + timeout
         since: dict[tuple[Replica, int], int] = {}
         stranded: list[Replica] = []
         for tick in range(3 * ticks_min):
             yield
-            followers = [one for one in self._replicas.values() if not one.is_leader]
+            followers = [replica for replica in self._replicas.values() if not replica.is_leader]
             if not followers or not self._space.status.is_full:
                 return []
-            found = [(one, one.applied[0]) for one in followers if is_stranded(self._activate(one))]
+            # The key includes the applied index, so that any progress restarts the wait.
+            found = [
+                (replica, replica.applied[0])
+                for replica in followers
+                if is_stranded(self._activate(replica))
+            ]
             since = {position: since.get(position, tick) for position in found}
-            stranded = [one for (one, _), start in since.items() if tick - start >= timeout]
+            stranded = [replica for (replica, _), start in since.items() if tick - start >= timeout]
             # A follower can fall behind during the wait, when the other nodes have freed space.
             if tick >= ticks_min and all(
-                one in stranded
-                or one.group == CATALOG_GROUP
-                or one.is_fresh(timeout * config.tick_ms)
-                or not one.consensus.has_leader_contact
-                for one in followers
+                replica in stranded
+                or replica.group == CATALOG_GROUP
+                or replica.is_fresh(timeout * config.tick_ms)
+                or not replica.consensus.has_leader_contact
+                for replica in followers
             ):
                 break
         return stranded
 
     def _catch_up(self, request: ReclaimRequested) -> Steps:
-        deadline, has_run = self._now + CATCH_UP_MS, False
+        deadline = self._now + CATCH_UP_MS
+        has_run = False
         while True:
             # The leader may send the compaction only after this node has freed some space. The
             # disk can also fill up while the replicas catch up.
             if request.rewrites and self._space.status.is_full:
                 if not has_run:
                     yield from self._await_run()
-                    deadline, has_run = self._now + CATCH_UP_MS, True
+                    deadline = self._now + CATCH_UP_MS
+                    has_run = True
                 yield from self._discard_stranded()
             behind = [
                 group
@@ -234,16 +247,23 @@ class Reclaims:
 
     def _compacted_revisions(self) -> tuple[tuple[int, int], ...]:
         replicas = self._replicas.values()
-        return tuple((one.space, one.machine.status().compacted_revision) for one in replicas)
+        return tuple(
+            (replica.space, replica.machine.status().compacted_revision) for replica in replicas
+        )
 
     def _free_space(self) -> Iterator[None]:
         started_at = self._now
         self._started += 1
-        self._is_wanted, self._reclaimed = False, self._compacted_revisions()
+        self._is_wanted = False
+        self._reclaimed = self._compacted_revisions()
         yield from self._delete_history()
         self._space.forget_garbage()
-        self._error = (yield from self._checkpoint()) or (yield from self._rewrite())
-        self._run, self._finished = None, self._started
+        error = yield from self._checkpoint()
+        if not error:
+            error = yield from self._rewrite()
+        self._error = error
+        self._run = None
+        self._finished = self._started
         # Automatic runs take at most half of the time.
         self._check_at = max(self._check_at, self._now + (self._now - started_at))
 
@@ -264,7 +284,8 @@ class Reclaims:
         return ""
 
     def _rewrite(self) -> Steps:
-        self._must_rewrite, self._is_rewritten = True, None
+        self._must_rewrite = True
+        self._is_rewritten = None
         while self._is_rewritten is None:
             yield
         return "" if self._is_rewritten else NO_SPACE

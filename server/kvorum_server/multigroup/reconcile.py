@@ -17,9 +17,7 @@ from kvorum_server.types import Configuration, Member, NodeId, ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The next step of a group's membership change. ``configuration`` is the configuration to
-    append to the log, or None. If the change is blocked, ``waiting`` gives the reason.
-    """
+    """The next ``configuration`` to append, or the reason why the change is ``waiting``."""
 
     configuration: Configuration | None = None
     waiting: str = ""
@@ -34,8 +32,7 @@ def next_step(
     voters_min: int = 0,
     gone: Collection[ReplicaId] = (),
 ) -> Step:
-    """Return the next membership change that takes a Raft group from its committed `configuration`
-    towards `placement`, the nodes that should hold its replicas.
+    """Return the next step from the committed `configuration` towards `placement`.
 
     A change has up to three steps:
 
@@ -82,6 +79,7 @@ def next_step(
             return step
         changed = step.configuration
     if changed is None and configuration.version < placement.version:
+        # The members already match, but the catalog waits for a report with the new version.
         changed = configuration
     if changed is None:
         return Step()
@@ -91,13 +89,7 @@ def next_step(
 def _with_learners(
     configuration: Configuration, seats: dict[NodeId, Seat], gone: Collection[ReplicaId]
 ) -> Configuration | None:
-    """Return `configuration` with its learners updated to match `seats`, the nodes that should be
-    members of the Raft group. Return None if nothing changes.
-
-    A node in `seats` that has no replica is added as a learner. A learner whose node is not in
-    `seats` is removed. A learner whose replica id is in `gone` (the unusable ids) is added again
-    under a new id.
-    """
+    """Return `configuration` with the learners that `seats` requires, or None if it has them."""
     # A node rejects any replica id below the highest one that it has had in the group. It may have
     # received a higher id from a configuration that was never committed.
     lost = set(gone).intersection(configuration.learners)
@@ -132,13 +124,7 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """Return the next change to a Raft group's voters, as a Step that holds either a joint
-    configuration or the reason why the change must wait. The Step is empty if no change is needed.
-
-    `seats` is the desired membership. Learners that should be voters are promoted once they are in
-    `caught_up`. An unwanted voter is removed, unless the learner that replaces it is still catching
-    up or fewer than `voters_min` voters would remain.
-    """
+    """Return a joint configuration that promotes ready learners and drops unwanted voters."""
 
     def seat_of(replica: ReplicaId) -> Seat | None:
         return seats.get(configuration.identity_of(replica) or 0)
@@ -148,6 +134,7 @@ def _with_voters(
     ready: list[ReplicaId] = []
     for replica in configuration.learners:
         seat = seat_of(replica)
+        # A replacement stays a learner for as long as the node that it replaces has a seat.
         if seat is None or not seat.voter or seat.replaces in seats:
             continue
         if replica in caught_up:
@@ -185,12 +172,7 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Approve a Raft group's new configuration, `changed`, only if the healthy replicas form a
-    quorum in it. `able` holds the ids of the healthy replicas.
-
-    Return ``Step(changed)`` to approve it. Otherwise return ``Step(waiting=reason)``, where the
-    reason names the unhealthy voters.
-    """
+    """Return the step to `changed` if the `able` replicas form a quorum in it, or else wait."""
     # `able` holds the replicas that responded recently and have intact data. A voter that has lost
     # its data can still help to commit entries. It is excluded from `able` anyway, because it may
     # need to copy the data from a voter that this change would remove.
@@ -209,9 +191,6 @@ def _with(
     outgoing: tuple[ReplicaId, ...],
     learners: tuple[ReplicaId, ...],
 ) -> Configuration:
-    """Return a copy of `configuration` whose only members are `voters`, `outgoing` (the old voters
-    of a joint configuration) and `learners`.
-    """
     remaining = {*voters, *outgoing, *learners}
     members = tuple(member for member in configuration.members if member.replica in remaining)
     return replace(

@@ -7,9 +7,7 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.replica import Replica
 
 COMMANDS_MAX = 256
-"""The maximum number of commands that a partition may have in flight to close the sessions of
-removed users. The same limit applies separately to the commands that revoke their leases.
-"""
+"""The limit on a partition's commands in flight, separately for sessions and leases."""
 
 
 def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> bool:

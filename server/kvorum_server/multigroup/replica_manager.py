@@ -76,7 +76,6 @@ from kvorum_server.types import (
 
 
 def _requires_tls(config: Config) -> bool:
-    """Return whether the node accepts only TLS connections."""
     return bool(config.tls_certificate) and config.tls_plain == "refused"
 
 
@@ -85,8 +84,8 @@ class NodeRandomness(Randomness, SecretSource, Protocol):
 
 
 class ReplicaManager:
-    """Runs all Raft replicas of one node. It processes events and returns the network and log I/O
-    for the caller to perform.
+    """Runs all replicas of one node. It processes events and returns the network and log I/O for
+    the caller to perform.
 
     Only ``turn``, ``skip_ticks``, ``moved_to``, ``record_backups`` and ``renew_tokens`` change its
     state. The other public methods and properties are read-only.
@@ -95,10 +94,12 @@ class ReplicaManager:
     def __init__(
         self, *, config: Config, engine: Engine, recovered: Recovered, randomness: NodeRandomness
     ) -> None:
-        self.config, self.identity, self.boot = config, recovered.identity, recovered.boot
+        self.config = config
+        self.identity = recovered.identity
+        self.boot = recovered.boot
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
-        """Whether the cluster's initial settings are durable, so that they may be sent to peers."""
+        """Whether the bootstrap record is durable, so that it may be sent to peers."""
         self.stopping = self._retention_is_stale = False
         self.peers: set[NodeId] = set()
         self.fitness = Fitness(config, self.peers)
@@ -107,7 +108,8 @@ class ReplicaManager:
         self._now = 0
         self._log_time_at_stop: dict[GroupId, int] = {}
         self._active: dict[GroupId, Replica] = {}
-        self._overlay, self._clock = Overlay(engine), engine.clock
+        self._overlay = Overlay(engine)
+        self._clock = engine.clock
         self._replicas = ReplicaRegistry(
             config=config,
             overlay=self._overlay,
@@ -154,17 +156,11 @@ class ReplicaManager:
         self._recover(recovered)
 
     def moved_to(self, address: str) -> None:
-        """Set the address that this node advertises to its peers. The cluster's member list is
-        updated later.
-        """
+        """Request that the catalog store `address` as this node's address."""
         self._membership.address = address
 
     def record_backups(self, records: Sequence[RecordBackup]) -> None:
-        """Request that the backup times in `records` be stored in the cluster's metadata.
-
-        The records are sent to the leader of the metadata group in the background, up to a few
-        seconds later. They are not retried.
-        """
+        """Send `records` to the catalog in the background. They are not retried."""
         self._membership.backup_records = records
 
     def renew_tokens(self, renewals: Sequence[TokenRenewal]) -> None:
@@ -186,9 +182,6 @@ class ReplicaManager:
         self.config = self.access.config = self._replicas.config
 
     def _bootstrap(self, bootstrap: Bootstrap, outbox: Outbox) -> None:
-        """Store `bootstrap`, the record of the cluster's initial members and settings, and create
-        this node's replicas.
-        """
         if self.bootstrap is not None:
             assert self.bootstrap == bootstrap, "the bootstrap record is never replaced"
             return
@@ -213,7 +206,7 @@ class ReplicaManager:
         waited: float = 0.0,
         wall_us: int = 0,
     ) -> Effects:
-        """Process a batch of `events`, such as peer messages, client requests and timer ticks.
+        """Process a batch of `events`, such as peer messages, client requests and ticks.
 
         Return the resulting network and log I/O, which the caller must perform. Messages that
         depend on a log write are withheld until an ``Appended`` event reports it as durable.
@@ -227,7 +220,7 @@ class ReplicaManager:
 
         1. Handle the events.
         2. Let each replica propose its accepted commands as one log entry.
-        3. Collect each replica's Raft messages and write-ahead log records.
+        3. Collect each replica's messages and write-ahead log records.
         4. Apply the committed, durable entries of all groups. This step alone may be postponed to
            the next call, so that it does not delay the output of step 3.
         5. Write the state machines' changes, if any, to the storage engine in one batch.
@@ -280,9 +273,7 @@ class ReplicaManager:
 
     @property
     def has_work(self) -> bool:
-        """Whether this node has pending work. If so, call :meth:`turn` to process it, even if no
-        new events have arrived.
-        """
+        """Whether :meth:`turn` must be called again even without new events."""
         return (
             bool(self._active)
             or self._watches.has_work
@@ -292,21 +283,16 @@ class ReplicaManager:
 
     @property
     def skippable_ticks(self) -> int:
-        """The number of upcoming timer ticks that have no work, so that the node may sleep through
-        them. After sleeping, report the missed ticks with :meth:`skip_ticks`.
-        """
+        """The ticks that the node may sleep through. Report them with :meth:`skip_ticks`."""
         if self.bootstrap is None or self.stopping or self.disk_full or self._active:
             return 0
         return self._skipper.skippable_ticks
 
     def skip_ticks(self, ticks: int) -> None:
-        """Count `ticks` timer ticks that the idle node slept through. Do not call this while
-        ``turn`` is processing events.
-        """
+        """Count `ticks` skipped ticks. Do not call this during a turn."""
         self._skipper.skip(ticks)
 
     def _deactivate_idle(self) -> None:
-        """Remove the replicas that have no work left from the set of active replicas."""
         self._skipper.check_after_turn(self._active.values())
         busy = [
             replica
@@ -342,9 +328,7 @@ class ReplicaManager:
         return (awaits_sync or self.space.status.engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
-        """Mark `replica` as having pending work, and return it. Only marked replicas are visited
-        when the node processes a batch of events.
-        """
+        """Include `replica` in the current turn, which visits only active replicas."""
         if self._active.get(replica.group) is not replica:
             self._wake(replica)
             self._active[replica.group] = replica
@@ -449,9 +433,7 @@ class ReplicaManager:
     def _find(
         self, connection: int, group: GroupId, ids: tuple[int, ...], outbox: Outbox
     ) -> Replica | None:
-        """Return this node's replica of the Raft group `group`. If the node has none, queue an
-        error reply for each client request id in `ids`, and return None.
-        """
+        """Return the replica of `group`, or reject the requests `ids` and return None."""
         replica = self.replicas.get(group)
         if replica is None:
             if self.bootstrap is None:
@@ -503,10 +485,6 @@ class ReplicaManager:
             )
 
     def _auth_obstacle(self) -> str | None:
-        """Return an error message if auth cannot be enabled now, or None if it can. For example,
-        auth cannot be enabled while a cluster member is unreachable or accepts connections without
-        TLS.
-        """
         members = self.directory.contacts()
         return self._membership.auth_obstacle() or self._plaintext_peers.obstacle(members)
 
@@ -521,9 +499,7 @@ class ReplicaManager:
                 replica.consensus.connection_lost(other)
 
     def _drain(self, replicas: list[Replica], outbox: Outbox) -> None:
-        """Collect the pending Raft output of `replicas`, such as messages and log records. Add it
-        to `outbox`, which holds everything that the node will send or write next.
-        """
+        """Move the consensus output of `replicas` into `outbox`."""
         while replicas:
             for replica in replicas:
                 while replica.consensus.has_ready():
@@ -597,6 +573,7 @@ class ReplicaManager:
             if replica.is_leader:
                 self._group_requests.run_deferred_requests(replica, outbox)
             if space.is_full:
+                # Prefer a fit peer. The second call does nothing if a transfer has started.
                 leave_full_disk(self._activate(replica), self.fitness.fit_peers)
                 leave_full_disk(replica, self.fitness.working_peers)
         has_history = self.space.maintain()
@@ -627,13 +604,9 @@ class ReplicaManager:
             hand_over(self._activate(replica), peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Store the current time in the log of each partition of this node, by proposing a no-op
-        entry. Call this before the node stops, so that a restart does not extend the leases.
-        """
-        # Leases expire by the group's clock, which is stored only in the timestamps of log entries.
-        # After all nodes restart, the clock resumes from the last timestamp in the leader's log. If
-        # that timestamp were 10 seconds older than the shutdown, every lease would last 10 seconds
-        # longer.
+        """Append a timestamp to each partition's log, so that a restart does not extend leases."""
+        # After all nodes restart, the log time resumes from the last entry in the leader's log. If
+        # that entry were 10 seconds older than the shutdown, leases would last 10 seconds longer.
         for replica in self._activate_all():
             status = replica.machine.status()
             # See IDLE_TIMESTAMP_INTERVAL_MS for a partition without leases.
@@ -659,9 +632,7 @@ class ReplicaManager:
                 replica.consensus.step_down()
 
     def _transfer_rows(self, replica: Replica, outbox: Outbox) -> None:
-        """Continue sending and receiving the snapshots of `replica`. A fully received snapshot is
-        flushed to disk and then installed.
-        """
+        """Continue the snapshot transfers of `replica`. Install a complete one after a flush."""
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
         replica.transfers.catch_ups.produce(outbox)
@@ -676,9 +647,7 @@ class ReplicaManager:
     # --- Read-only access ---
 
     def view(self, group: GroupId) -> GroupView | None:
-        """Return a read-only snapshot of the key-value partition `group`. Return None if this node
-        has no replica of that partition, or is still rebuilding the replica.
-        """
+        """Return a read-only view of the partition `group`, or None without a usable replica."""
         replica = self.replicas.get(group)
         if replica is None or group == CATALOG_GROUP or replica.consensus.rebuilding:
             return None
@@ -709,16 +678,16 @@ class ReplicaManager:
         """Whether the no-ops requested at shutdown are on this node's disk. Their timestamps
         preserve the remaining TTLs of leases across a restart.
         """
-        return not (self._log_time_at_stop and self._writes) and all(
+        if self._log_time_at_stop and self._writes:
+            return False
+        return all(
             self.replicas[group].consensus.log.last_stamp >= log_time
             for group, log_time in self._log_time_at_stop.items()
             if group in self.replicas
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the node's state is inconsistent. Do not call this while ``turn``
-        is processing events.
-        """
+        """Raise AssertionError if the state is inconsistent. Do not call this during a turn."""
         assert len(self._overlay) == 0, "the turn left unwritten rows"
         self._writes.check_invariants()
         self._watches.check_invariants()

@@ -6,7 +6,7 @@ created, and when a group's leader first contacts a node that was added to the g
 A replica has three parts:
 
 - The consensus core, which holds the replica's vote and log entries from the write-ahead log.
-- The state machine, which keeps its data under one key prefix (a *space*) in the storage engine.
+- The state machine, which keeps its rows in one space of the storage engine.
 - The ``Replica`` object, which passes committed entries from the core to the state machine.
 
 The parts must agree, for example on the last applied entry. Only this module assembles them.
@@ -85,11 +85,9 @@ class ReplicaRegistry:
         self._auth_obstacle = auth_obstacle
         self._node_using = node_using
         self._is_reachable = is_reachable
-        self._last_transfer = recovered.boot << 32
+        self._last_transfer = recovered.boot << 32  # keeps the ids unique across restarts
         self._unwritten: list[Record] = list(recovered.unwritten)
-        """Records that are waiting to be appended to the write-ahead log. They are created at
-        startup, and note that a replica has lost its state machine data and must rebuild it.
-        """
+        """Records from startup, which note that a replica has lost its state."""
         found = recovered.replicas.values()
         named = {replica.space for replica in found if not replica.state_lost}
         spaces = overlay.engine.spaces()
@@ -102,9 +100,7 @@ class ReplicaRegistry:
     # --- Creation and removal ---
 
     def begin(self, bootstrap: Bootstrap) -> None:
-        """Store `bootstrap`, the record of the cluster's initial settings, and apply those settings
-        to this node's config. Replicas can be created only after this call.
-        """
+        """Adopt the cluster's settings from `bootstrap`. This must precede creating replicas."""
         self.bootstrap = bootstrap
         self.config = with_cluster_settings(self.config, bootstrap)
 
@@ -197,9 +193,7 @@ class ReplicaRegistry:
         )
 
     def retire(self, replica: Replica, outbox: Outbox) -> None:
-        """Remove `replica` from this node permanently. The replica's stored data is deleted once
-        the write-ahead log has durably recorded the removal.
-        """
+        """Remove `replica` permanently. Its rows are deleted once the removal is durable."""
         assert self.by_group[replica.group] is replica
         del self.by_group[replica.group]
         self.retired[replica.group] = replica.replica
@@ -217,7 +211,8 @@ class ReplicaRegistry:
         # Another transfer has replaced this one, and its rows were not part of this flush.
         if replica.transfers.receiver is not receiver:
             return
-        consensus, meta = replica.consensus, receiver.meta
+        consensus = replica.consensus
+        meta = receiver.meta
         keeps_log = consensus.rebuilding and consensus.rebuild(meta)
         if not keeps_log and not consensus.install(meta):
             replica.transfers.abandon()
@@ -234,18 +229,12 @@ class ReplicaRegistry:
         outbox.transitions.append(replica.transition("snapshot installed", {"index": meta.index}))
 
     def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
-        """Return whether the replica id `replica` of `group` is obsolete on this node. It is
-        obsolete if that replica was removed, or if the node has had a newer replica (a higher id)
-        of the group.
-        """
+        """Return whether this node has removed `replica` of `group`, or has had a higher id."""
         present = self.by_group.get(group)
         known = self.retired.get(group, 0) if present is None else present.replica - 1
         return replica <= known
 
     def _make_machine(self, group: GroupId, space: int) -> StateMachine:
-        """Create the state machine for this node's replica of the Raft group `group`. The number
-        `space` selects the key prefix under which its data is kept in the storage engine.
-        """
         assert self.bootstrap is not None
         if group == CATALOG_GROUP:
             return CatalogMachine(
@@ -269,11 +258,7 @@ class ReplicaRegistry:
         )
 
     def take_unwritten(self) -> list[Record]:
-        """Return the write-ahead log records that startup recovery created but has not written yet.
-        Each record is returned only once.
-
-        The next write to the write-ahead log must start with them.
-        """
+        """Remove and return the records with which the next write to the log must start."""
         records, self._unwritten = self._unwritten, []
         return records
 

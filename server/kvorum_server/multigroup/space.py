@@ -86,7 +86,8 @@ class DiskSpace:
 
     def measure(self, now: int, tick: Ticked) -> SpaceStatus:
         """Publish and return the status for `tick`."""
-        free_bytes, reserve = tick.free_bytes, self._config.disk_reserve_bytes
+        free_bytes = tick.free_bytes
+        reserve = self._config.disk_reserve_bytes
         resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
         # Retained segments use at most half of the space that would be spare without them.
         retention_bytes = min(self._config.log_retention_bytes, max(0, free_bytes - resume))
@@ -124,7 +125,7 @@ class DiskSpace:
             for replica in self.replicas.values()
             if isinstance(replica.machine, KvMachine) and not replica.consensus.rebuilding
         ]
-        share = fair_share(budget_bytes, [history.size_bytes() for history, _ in histories])
+        share = size_limit(budget_bytes, [history.size_bytes() for history, _ in histories])
         self._full_since = {
             replica.group: self._full_since.get(replica.group, now)
             for _, replica in histories
@@ -138,7 +139,8 @@ class DiskSpace:
         quota = self._config.storage_quota_bytes
         if not quota:
             return None
-        size, resume = self.engine.data_size(), quota * RESUME_PERCENT // 100
+        size = self.engine.data_size()
+        resume = quota * RESUME_PERCENT // 100
         if size.file_bytes >= (resume if self.is_over_quota else quota):
             return (
                 f"{QUOTA_EXCEEDED}: node {self._config.name} stores {size.file_bytes:,} bytes, "
@@ -157,7 +159,8 @@ class DiskSpace:
 
         Return whether compacted history remains.
         """
-        has_history, is_paused = self.clean(), False
+        has_history = self.clean()
+        is_paused = False
         spare_bytes = min(self.status.free_bytes, self._config.disk_reserve_bytes)
         for replica in self.replicas.values():
             machine = replica.machine
@@ -193,7 +196,9 @@ class DiskSpace:
 
     def has_much_garbage(self) -> bool:
         """Count dropped replicas as garbage, and return whether a rewrite is worth its cost."""
-        spaces = [one.space for one in self.replicas.values() if one.group != CATALOG_GROUP]
+        spaces = [
+            replica.space for replica in self.replicas.values() if replica.group != CATALOG_GROUP
+        ]
         self.garbage_bytes += self.engine.take_dropped_bytes(spaces)
         return (
             self._is_clean
@@ -206,14 +211,16 @@ class DiskSpace:
         self.garbage_bytes = 0
 
 
-def fair_share(budget: int, sizes: list[int]) -> int:
+def size_limit(budget: int, sizes: list[int]) -> int:
     """Return a limit for each of `sizes` that keeps their sum within `budget`.
 
-    >>> fair_share(90, [50, 50, 50]), fair_share(90, [10, 99, 99]), fair_share(90, [0, 5, 20])
+    >>> size_limit(90, [50, 50, 50]), size_limit(90, [10, 99, 99]), size_limit(90, [0, 5, 20])
     (30, 40, 85)
     """
     count = len(sizes)
+    # The largest size always remains, so that it can grow into the unused budget.
     for size in sorted(sizes)[:-1]:
         if size * count <= budget:
-            budget, count = budget - size, count - 1
+            budget -= size
+            count -= 1
     return budget // max(1, count)

@@ -21,9 +21,7 @@ from kvorum_server.replica.replica import Replica
 
 
 class TickSkipper:
-    """Decides how many periodic timer ticks an idle node may skip, so that the node wakes up less
-    often and uses less CPU time.
-    """
+    """Tracks whether the node is idle."""
 
     def __init__(
         self,
@@ -38,39 +36,26 @@ class TickSkipper:
         self._group_requests = group_requests
         self._writes = writes
         self._skipped_max = 2 * config.heartbeat_ticks + 1
-        """The maximum number of consecutive timer ticks that a node may sleep through if it leads
-        no Raft group. Heartbeats are at most ``2 * heartbeat_ticks`` ticks apart, so a heartbeat
-        normally wakes the node first.
-        """
+        """The longest sleep of a node that leads no group. A heartbeat normally ends it first."""
         # Checking all replicas for work after every event would be too slow. They are all checked
         # only when a tick runs. Between ticks, only the replicas that handle an event are checked.
         # Once a replica is found to have work, this flag stays False until the next tick.
         self._is_idle = False
 
     def reset(self) -> None:
-        """Mark the node as idle, which allows it to sleep through timer ticks.
-
-        The caller must then pass every replica to :meth:`check`, which marks the node as busy again
-        if the replica has work.
-        """
+        """Assume that the node is idle. The caller must then :meth:`check` every replica."""
         self._is_idle = True
 
     def stay_awake(self) -> None:
-        """Mark the node as busy, so that its next periodic timer tick runs. An idle node skips
-        ticks to save CPU time.
-        """
+        """Make the next tick run."""
         self._is_idle = False
 
     def check(self, replica: Replica) -> None:
-        """Mark the node as busy if `replica` has work to do now or soon. A busy node runs every
-        periodic timer tick, whereas an idle node skips ticks to save CPU time.
-        """
+        """Stay awake if `replica` has work within the longest sleep."""
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Mark the node as busy, so that it skips no ticks, if a log write is in flight or one of
-        the turn's `active` replicas has work.
-        """
+        """Stay awake if a write is in flight or one of the `active` replicas has work."""
         if self._writes:
             self._is_idle = False
         if self._is_idle:
@@ -78,16 +63,12 @@ class TickSkipper:
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
-        """Prevent the node from skipping the next timer tick if `replica` has Raft work in that
-        tick, such as an election timeout. Sending heartbeats does not count as work.
-        """
+        """Stay awake if the consensus core of `replica` has work in the next tick."""
         self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
 
     @property
     def skippable_ticks(self) -> int:
-        """The number of upcoming timer ticks that the node may skip because it has nothing to do in
-        them. A tick in which the node must send heartbeats is never skipped.
-        """
+        """The upcoming ticks without work. A tick that sends heartbeats is never skipped."""
         if not self._is_idle or self._writes or self._group_requests.has_pending:
             return 0
         now, replicas = self._replicas.ticks, self._replicas.by_group.values()
@@ -105,9 +86,7 @@ class TickSkipper:
         return max(0, min(ticks, self._membership.ticks_until_check - 1))
 
     def skip(self, ticks: int) -> None:
-        """Add `ticks`, the number of timer ticks skipped while the node was idle, to the node's
-        tick counters. The skipped ticks are only counted, never run.
-        """
+        """Count `ticks` skipped ticks without running them."""
         # Each replica copies this counter when it next handles an event.
         self._replicas.ticks += ticks
         self._membership.advance(ticks)
@@ -126,9 +105,6 @@ def is_idle(replica: Replica, ticks: int) -> bool:
 
 
 def _has_no_timer(consensus: ConsensusCore, ticks: int) -> bool:
-    """Return whether the Raft state `consensus` of one replica has no timed work, such as an
-    election timeout, in the next `ticks` ticks. Sending heartbeats does not count as work.
-    """
     role = consensus.state
     if isinstance(role, Leader):
         return not role.needs_ticks

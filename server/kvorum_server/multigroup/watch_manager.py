@@ -1,8 +1,7 @@
-"""Manages the watches of a node's clients, across all connections and Raft groups.
+"""Creates, limits and pauses the watches of a node's clients, and delivers their events.
 
-This module creates and ends watches, enforces limits, and pauses the watches of slow clients. After
-the node has written newly applied changes to the storage engine, this module delivers those changes
-to the matching watches (see ``kv.watch``).
+Events are delivered at the end of a turn, after the applied rows have been written to the engine.
+``kv/watches`` matches them with the watches.
 """
 
 from collections import Counter
@@ -51,9 +50,7 @@ class ConnectionWatches:
     identity: Identity | None = None
     """The user whose permissions apply."""
     reports_progress: bool = False
-    """Whether the client gets a progress notification after each batch of watch events. The
-    notification states the revision up to which the client has received all events.
-    """
+    """Whether each batch of events is followed by a progress notification."""
 
     @property
     def user(self) -> int | None:
@@ -66,9 +63,12 @@ class ConnectionWatches:
 
         Watches that were created after the position are left out.
         """
-        watches = [watch for of, watch in self.watches.values() if of == group]
+        watches = [
+            watch for watched_group, watch in self.watches.values() if watched_group == group
+        ]
         positions = [
-            one.position if one.watch_group is None else one.watch_group.position for one in watches
+            watch.position if watch.watch_group is None else watch.watch_group.position
+            for watch in watches
         ]
         position = min([end, *positions])
         if position == end:
@@ -76,7 +76,7 @@ class ConnectionWatches:
         # A client resumes a watch from its last reported position. Exclude a watch that started at
         # a later position without a start revision: its client would otherwise resume too early,
         # and receive events from before the watch was created.
-        id_limits = [one.number - 1 for one in watches if one.began_at > position]
+        id_limits = [watch.number - 1 for watch in watches if watch.began_at > position]
         return position, min([self.newest, *id_limits])
 
 
@@ -95,9 +95,8 @@ class WatchManager:
         self._watchers: dict[int, ConnectionWatches] = {}
         self._groups: dict[GroupId, GroupWatches] = {}
         self._due_progress: dict[tuple[int, GroupId], bool] = {}
-        """The pending progress notifications, keyed by (connection, group). The value is True to
-        send the notification immediately, or False to wait until the watches have received all
-        existing events.
+        """The pending notifications by (connection, group): True to send one immediately, or False
+        to wait until the watches have received all existing events.
         """
         self._progress_due_at = 0
         self._fresh_at: dict[GroupId, int] = {}
@@ -130,17 +129,14 @@ class WatchManager:
     def _check(
         self, connection: int, watcher: ConnectionWatches, created: WatchCreate
     ) -> Error | None:
-        """Validate a client's request to create a watch. Return an Error to reject the request, or
-        None to accept it.
-
-        :meth:`serve` checks later whether the watched Raft group is on this node.
-        """
+        """Return why `created` is rejected, or None. :meth:`serve` checks its group later."""
         denied = self._access.check_watch(connection, watcher.identity, created)
         if denied is not None:
             return denied
         key, range_end = created.key, created.range_end
         key_max = self._config.key_bytes_max
-        stream_max, node_max = self._config.client_watches_max, self._config.watches_max
+        stream_max = self._config.client_watches_max
+        node_max = self._config.watches_max
         if not key and not range_end:
             return _error(INVALID_REQUEST, "the key of the watch is empty; give a key or a range")
         if range_end not in (b"", KEY_SPACE_END) and range_end <= key:
@@ -190,9 +186,10 @@ class WatchManager:
             watches = self._groups[created.group] = GroupWatches()
             if changes is not None:
                 changes.listen()
-        position, now = (created.from_revision, 0), (0, 0)
+        position = (created.from_revision, 0)
+        began_at = (0, 0)
         if not created.from_revision and changes is not None:
-            position = now = changes.next_position
+            position = began_at = changes.next_position
         watch = GroupWatch(
             connection=connection,
             number=created.watch,
@@ -205,7 +202,7 @@ class WatchManager:
                 includes_compacted=created.includes_compacted,
             ),
             position=position,
-            began_at=now,
+            began_at=began_at,
         )
         watches.begin(watch)
         watcher.watches[created.watch] = created.group, watch
@@ -256,9 +253,7 @@ class WatchManager:
                 self._groups[group].park(watch)
 
     def resume(self, connection: int) -> None:
-        """Resume the paused watches of the client `connection`. Called when its queue of unsent
-        replies has drained.
-        """
+        """Resume the watches of a client whose queued replies have been sent."""
         watcher = self._watchers.get(connection)
         if watcher is not None and watcher.is_paused:
             watcher.is_paused = False
@@ -275,12 +270,7 @@ class WatchManager:
     # --- The end of a turn ---
 
     def serve(self, now: int, outbox: Outbox) -> None:
-        """Add undelivered watch events and progress notifications to `outbox`, from which they are
-        sent to the clients. `now` is in milliseconds.
-
-        ``outbox.budget`` limits the work of one call. Any remaining events are left for the next
-        call.
-        """
+        """Add undelivered events and progress notifications to `outbox`, within its budget."""
         if not self._groups and not self._due_progress:
             return
         for group, watches in list(self._groups.items()):
@@ -320,9 +310,7 @@ class WatchManager:
         )
 
     def _changes(self, group: GroupId) -> Changes | None:
-        """Return the history of key changes in `group`, or None if this node cannot serve its
-        watches.
-        """
+        """Return the changes of `group`, or None if this node cannot serve its watches."""
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.rebuilding:
             return None
@@ -340,7 +328,8 @@ class WatchManager:
         if group not in self._fresh_at:
             # Without a leader, other replicas may be no better, so watches get a full period.
             consensus = replica.consensus
-            self._fresh_at[group] = (consensus.has_leader_contact and consensus.fresh_at) or now
+            is_known = consensus.has_leader_contact and consensus.fresh_at != 0
+            self._fresh_at[group] = consensus.fresh_at if is_known else now
         elapsed = now - self._fresh_at[group]
         if elapsed <= lag_ms_max:
             return False
@@ -403,7 +392,8 @@ class WatchManager:
                 for watch in watches.members:
                     self._due_progress.setdefault((watch.connection, group), False)
         for (connection, group), is_requested in list(self._due_progress.items()):
-            watcher, changes = self._watchers.get(connection), self._changes(group)
+            watcher = self._watchers.get(connection)
+            changes = self._changes(group)
             if watcher is None or changes is None:
                 del self._due_progress[connection, group]
                 continue
@@ -421,10 +411,8 @@ class WatchManager:
             outbox.watched(connection).progress[group] = position[0] - 1, newest
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the watches listed by connection and by group are
-        inconsistent.
-        """
-        assert self.count == sum(len(one.watches) for one in self._watchers.values())
+        """Raise AssertionError if the watches by connection and by group are inconsistent."""
+        assert self.count == sum(len(watcher.watches) for watcher in self._watchers.values())
         for watches in self._groups.values():
             watches.check_invariants()
         for watcher in self._watchers.values():

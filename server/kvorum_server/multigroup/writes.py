@@ -1,12 +1,10 @@
-"""Tracks the writes to the write-ahead log that are not yet synced to disk, and the messages and
-callbacks that wait for them.
+"""Holds messages and callbacks until the writes to the write-ahead log before them are durable.
 
-The log records from one batch of events become one numbered Write. Messages and callbacks that
-depend on those records are held here until the log writer reports, with an ``Appended`` event, that
-the write is durable. Writes become durable in order.
+The records of one turn become one numbered Write. Writes become durable in order, which
+``Appended`` events report.
 
 A message can also depend on earlier records only, for example if it acknowledges entries that were
-received before. If its batch has no records, such a message waits for the newest write in flight.
+received before. If its turn has no records, such a message waits for the newest write in flight.
 """
 
 from collections import deque
@@ -19,9 +17,7 @@ from kvorum_server.replica.outbox import Outbox, SendAfterSync
 
 @dataclass(slots=True)
 class PendingWrite:
-    """A write to the write-ahead log that is not durable yet, with the messages (``held``) and
-    callbacks (``then``) that wait for it to become durable.
-    """
+    """A write in flight, with the messages (``held``) and callbacks (``then``) that wait for it."""
 
     number: int
     held: list[SendAfterSync]
@@ -36,7 +32,7 @@ class PendingWrite:
 
 
 class Writes:
-    """A node's writes to the write-ahead log that are not yet durable, oldest first."""
+    """The writes in flight, oldest first."""
 
     def __init__(self) -> None:
         self._last = 0
@@ -47,12 +43,7 @@ class Writes:
         return bool(self._in_flight)
 
     def begin(self, outbox: Outbox) -> Write | None:
-        """Combine the records in `outbox` into one write for the write-ahead log. Return that write
-        for the caller to perform, or None if there are no records.
-
-        The messages and callbacks in `outbox` that need a durable write are kept until
-        :meth:`confirm` is called.
-        """
+        """Return the write for the records in `outbox`, if any, and hold what depends on it."""
         if outbox.records:
             self._last += 1
             self._in_flight.append(PendingWrite(self._last, outbox.held, outbox.when_durable))
@@ -64,13 +55,11 @@ class Writes:
         return None
 
     def confirm(self, number: int) -> Iterator[PendingWrite]:
-        """Remove and yield, in order, the log writes up to the sequence number `number`, which are
-        now durable.
-        """
+        """Remove and yield the writes up to `number`, which are now durable."""
         while self._in_flight and self._in_flight[0].number <= number:
             yield self._in_flight.popleft()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the sequence numbers of the unsynced log writes have a gap."""
+        """Raise AssertionError if the numbers of the writes in flight have a gap."""
         numbers = [write.number for write in self._in_flight]
         assert numbers == list(range(self._last - len(numbers) + 1, self._last + 1))
