@@ -77,17 +77,12 @@ class ReplicaBase:
 
     @property
     def log_time(self) -> int:
-        """The current time in milliseconds, on the clock that the group's leader uses to timestamp
-        log entries. This is not Unix time. The expiry times of leases and sessions refer to this
-        clock.
-        """
+        """The group's current log time, which is not Unix time."""
         return self.consensus.log_time
 
     @property
     def is_leader(self) -> bool:
-        """Whether this replica is the Raft leader, as far as it knows, and its state machine data
-        is intact.
-        """
+        """Whether this replica believes that it leads, and is not rebuilding."""
         return self.consensus.leader == self.replica and not self.consensus.rebuilding
 
     @property
@@ -136,11 +131,7 @@ class ReplicaBase:
         return self.is_outpaced and not self.is_leader
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Estimate the value that the Raft group's clock had `milliseconds` ago. That clock
-        supplies the timestamps of log entries.
-
-        The estimate may be later than the true value.
-        """
+        """Estimate the log time of `milliseconds` ago. The result may be too late."""
         if not self.is_fresh(milliseconds):  # a leader, which will confirm the read with a round
             return max(0, self.log_time - milliseconds)
         # During a leader change, `log_time` can fall back to the timestamp of the last entry.
@@ -157,9 +148,7 @@ class ReplicaBase:
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def meta(self) -> SnapshotMeta:
-        """Return the metadata for a snapshot of this replica: the index, term and timestamp (in
-        milliseconds) of the last applied log entry, and the Raft group's membership.
-        """
+        """Return the metadata for a snapshot of the applied state."""
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
 
@@ -169,11 +158,9 @@ class ReplicaBase:
         return self.disk_space.is_full
 
     def quorum_is_full(self) -> bool:
-        """Return whether this node's disk is full, or too few replicas have free disk space to form
-        a quorum. Always return False for group 0, which stores the cluster's metadata.
-        """
+        """Return whether this node's disk is full, or too few replicas for a quorum have space."""
         if self.group == CATALOG_GROUP:
-            # The metadata is small and must stay writable, so that an operator can add or replace
+            # The catalog is small and must stay writable, so that an operator can add or replace
             # nodes when disks are full.
             return False
         return self.disk_full or not self.consensus.quorum_has_space()
@@ -184,7 +171,8 @@ class ReplicaBase:
         """
         if not self.quorum_is_full():
             return None if self.group == CATALOG_GROUP else self.disk_space.quota_rejection
-        free_bytes, resume_bytes = self.disk_space.free_bytes, self.disk_space.resume_bytes
+        free_bytes = self.disk_space.free_bytes
+        resume_bytes = self.disk_space.resume_bytes
         needed = (
             f"writes resume when {resume_bytes:,} bytes are free; delete keys or compact, or "
             "add disk space"
@@ -192,15 +180,14 @@ class ReplicaBase:
         if self.disk_full:
             return f"the disk of the leader has {free_bytes:,} bytes for new data; {needed}"
         status = self.consensus.status()
-        full, count = len(status.full_replicas), len(status.configuration.members)
+        full = len(status.full_replicas)
+        count = len(status.configuration.members)
         return f"the disks of {full} of its {count} replicas are full; {needed}"
 
     # --- Output ---
 
     def _remember_sender(self, source: ReplicaId, peer: NodeId) -> None:
-        """Record that messages from the replica `source` come from the node `peer`. This allows
-        responding to a replica that is not in the group's known membership.
-        """
+        """Record the node of `source`, to respond to a replica outside the configuration."""
         if len(self._sender_nodes) >= UNKNOWN_SENDERS_MAX:
             self._sender_nodes.clear()
         self._sender_nodes[source] = peer
@@ -212,9 +199,7 @@ class ReplicaBase:
         return self.consensus.configuration.identity_of(replica) or self._sender_nodes.get(replica)
 
     def send(self, target: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Send `message` to the replica `target` in the same Raft group, without waiting for a log
-        write. If `target` is this replica, handle the message directly.
-        """
+        """Send `message` without waiting for a sync, or handle it if `target` is this replica."""
         if target == self.replica:
             self.step_consensus(self.replica, message, outbox)
             return
@@ -223,9 +208,7 @@ class ReplicaBase:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
     def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Pass a Raft message from the replica `source` to the consensus algorithm. If `message` is
-        instead a notice that this replica was removed from its group, only log it.
-        """
+        """Pass `message` to the consensus core. Any other message is logged as a removal."""
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
         else:
@@ -236,8 +219,10 @@ class ReplicaBase:
     def reply(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
         """Queue the `results` of the requests `ids` for one client connection."""
         if ids:
-            term, revision = self.consensus.term, self.machine.status().revision
-            log_time, commit = self.log_time, self.consensus.commit
+            term = self.consensus.term
+            commit = self.consensus.commit
+            revision = self.machine.status().revision
+            log_time = self.log_time
             outbox.reply(connection, self.group, ids, results, term, log_time, revision, commit)
 
     def not_leader(self) -> Result:
@@ -248,12 +233,11 @@ class ReplicaBase:
 
     def send_keep_alive(self, connection: int, outbox: Outbox) -> None:
         """Queue a reply without results, which shows a client that its query is still running."""
-        term, revision = self.consensus.term, self.machine.status().revision
+        term = self.consensus.term
+        revision = self.machine.status().revision
         commit = self.consensus.commit
         outbox.reply(connection, self.group, [], [], term, self.log_time, revision, commit)
 
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
-        """Return an event about this replica for the server's log output. `name` is the event's
-        name, such as "state lost", and `details` holds its fields.
-        """
+        """Return an event of this replica, such as "state lost", for the operator log."""
         return Transition(name, self.group, self.replica, details)

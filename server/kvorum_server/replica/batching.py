@@ -1,4 +1,4 @@
-"""Validates client commands on the leader, and batches them into Raft log entries.
+"""Validates client commands on the leader, and batches them into log entries.
 
 The leader parses each command only once, here, and reuses the parsed object when it applies the
 entry. It normally does not need to encode the commands again either. Concatenated CommandBatch
@@ -59,15 +59,13 @@ SMALL_BATCH_BYTES = 16 << 10
 """A batch up to this size is cheap to authorize, even if its commands exceed their limits."""
 
 DRAIN_MS = 250
-"""An estimate of the time, in milliseconds, that a node needs to process a full request queue. Used
-to compute how long a client should wait before retrying when the node is busy.
-"""
+"""An estimate of the time that a node needs for a full request queue."""
 
 RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
 
 
 class Batch:
-    """The commands that go into one Raft log entry, and the clients that wait for their results."""
+    """The commands that go into one log entry, and the clients that wait for their results."""
 
     def __init__(self) -> None:
         self.submissions: list[Submission] = []
@@ -106,9 +104,7 @@ class Admitted:
 
 
 def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
-    """Return a serialized Result protobuf that reports an error to a client. `details` sets further
-    fields of the Error protobuf.
-    """
+    """Return an encoded Result with an Error. `details` sets further fields of the Error."""
     error = Error(code=code, message=message, **details)  # type: ignore[arg-type]
     return Result(error=error).SerializeToString()
 
@@ -147,10 +143,9 @@ def admit(
     Args:
         ids: The request id of each command.
         disk_full_reason: If set, commands that need space are rejected with this message.
-        level: The cluster's feature level (the version of its data formats). It determines which
-            newer features, such as request ids, the commands may use.
+        level: The cluster's feature level.
         from_node: Whether the sender is another node instead of a client.
-        is_quota_only: Whether the reason is only the storage quota. Jobs may then be taken.
+        is_quota_only: Whether the reason is only the quota, which lets consumers drain a queue.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
     """
     try:
@@ -185,7 +180,7 @@ def admit(
         rejections = _reject_prepares(submissions, yielding) | rejections
     for position, submission in enumerate(submissions):
         if position in rejections and not submission.HasField("command"):
-            continue
+            continue  # already rejected, and nothing is left to authorize
         error = None if authorizer is None else authorizer.command(submission)
         if error is None and not (from_node and submission.WhichOneof("command") in NODE_COMMANDS):
             error = machine.admit(submission) or _check_level(submission, level)
@@ -220,7 +215,11 @@ def _reject_unknown_fields(commands: bytes) -> dict[int, bytes]:
         "cluster and raise its level with 'kvorum cluster level'",
     )
     submissions = CommandBatch.FromString(commands).submissions
-    return {index: error for index, one in enumerate(submissions) if _has_unknown_fields(one)}
+    return {
+        index: error
+        for index, submission in enumerate(submissions)
+        if _has_unknown_fields(submission)
+    }
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
@@ -244,9 +243,7 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
 
 
 def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
-    """Add the authenticated user's numeric id and quotas to each command in `submissions`, before
-    it is appended to the Raft log. Return whether any command was modified.
-    """
+    """Add the user's number and limits to each command. Return whether any was modified."""
     has_changed = False
     for submission in submissions:
         number = 0 if authorizer is None else authorizer.user_to_log(submission)
@@ -293,10 +290,11 @@ def _needs_level(features: str, needed: int, level: int) -> Error:
 
 
 def only_renewals(admitted: Admitted) -> Admitted:
-    """Enforce that a high-priority (urgent) batch contains only lease keep-alives. Return the batch
-    unchanged if it does. Otherwise return a batch in which every command is rejected.
-    """
-    if all(one.WhichOneof("command") == "lease_keep_alive" for one in admitted.submissions):
+    """Return an urgent batch unchanged if it only renews leases, or else reject all of it."""
+    if all(
+        submission.WhichOneof("command") == "lease_keep_alive"
+        for submission in admitted.submissions
+    ):
         return admitted
     rejection = error_result(
         INVALID_REQUEST,
@@ -309,7 +307,7 @@ def only_renewals(admitted: Admitted) -> Admitted:
 
 
 def paced(admitted: Admitted, pacing: TtlPacing, connection: int) -> Admitted:
-    """Return `admitted` with those commands rejected that must wait for expiry."""
+    """Return `admitted` without the commands that `pacing` rejects until expiry catches up."""
     rejections: dict[int, bytes] = {}
     for position, submission in enumerate(admitted.submissions):
         error = pacing.admit(submission, connection)
@@ -324,9 +322,7 @@ def paced(admitted: Admitted, pacing: TtlPacing, connection: int) -> Admitted:
 
 
 def _has_unknown_fields(message: CommandBatch | Submission) -> bool:
-    """Remove the protobuf fields that this release does not know from `message` and its nested
-    messages. Return whether any field was removed.
-    """
+    """Remove the unknown protobuf fields from `message`, and return whether there were any."""
     size = message.ByteSize()
     message.DiscardUnknownFields()
     return bool(message.ByteSize() != size)
@@ -372,15 +368,14 @@ class Batcher:
     def set_limits(self, config: Config) -> None:
         """Derive the weights from the cluster's limits."""
         self._range_weight = config.range_keys_max
-        # A command that may start a sweep needs an entry of its own.
+        # A sweep is a delete in several steps (`kv/commands/sweep.py`). A command that may start
+        # one needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
         # A lease with few keys needs a sweep too if they have large values from below level 6.
         self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
 
     def add(self, connection: int, admitted: Admitted) -> None:
-        """Queue one client's validated commands, to be appended to the Raft log. `connection` is
-        the id of the client's connection.
-        """
+        """Queue the accepted commands of `connection`."""
         if not admitted.submissions:
             return
         submissions = admitted.submissions
@@ -445,7 +440,8 @@ class Batcher:
 
     def _weight_of_txn(self, txn: Txn) -> int:
         """Estimate the maximum number of keys that `txn` touches, counting both branches."""
-        compares, operations = txn.compares[:], txn.success[:] + txn.failure[:]
+        compares = txn.compares[:]
+        operations = txn.success[:] + txn.failure[:]
         weight = 1 + len(compares) + len(operations)
         touched = sum(self._range_weight for compare in compares if _may_scan_range(compare))
         for operation in operations:
@@ -459,7 +455,8 @@ class Batcher:
                 case "range":
                     query = operation.range
                     if not is_single_key(query.key, query.range_end):
-                        touched += (not query.count_only and query.limit) or self._range_weight
+                        is_limited = query.limit != 0 and not query.count_only
+                        touched += query.limit if is_limited else self._range_weight
                 case "delete_range" if operation.delete_range.range_end:
                     touched += self._range_weight
                     if operation.delete_range.atomic:
@@ -468,9 +465,7 @@ class Batcher:
         return weight + min(touched, self._range_weight)
 
     def take(self) -> list[Batch]:
-        """Return the batches of commands collected so far, one per future log entry, and start a
-        new list.
-        """
+        """Remove and return the collected batches, one for each entry."""
         batches, self.batches = self.batches, []
         self.commands = self.size = 0
         return batches

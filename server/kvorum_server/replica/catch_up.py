@@ -30,6 +30,7 @@ class CatchUp:
         self.read: LogRead | None = None
         self.is_sending = False
         self.must_probe = False
+        """Whether to send an empty append, whose response shows if the follower has ``sent``."""
         self.idle_ticks = 0
         self.exempt_ticks = 0
         """The ticks for which the budget does not apply, because the follower got a snapshot."""
@@ -38,7 +39,9 @@ class CatchUp:
         """Release the entries up to `matched`."""
         while self.in_flight and self.in_flight[0][-1].index <= matched:
             last = self.in_flight.popleft()[-1]
-            self.start, self.idle_ticks = (last.index, last.term), 0
+            self.start = (last.index, last.term)
+            self.idle_ticks = 0
+        # After `rewind`, a late response can acknowledge entries that count as unsent.
         while not self.in_flight and self.unsent and self.unsent[0].index <= matched:
             last = self.unsent.popleft()
             self.start = self.sent = (last.index, last.term)
@@ -65,7 +68,9 @@ class CatchUp:
         """Stop sending, and free the entries in memory."""
         self.in_flight.clear()
         self.unsent.clear()
-        self.sent, self.read, self.is_sending = self.start, None, False
+        self.sent = self.start
+        self.read = None
+        self.is_sending = False
 
 
 class CatchUps:
@@ -82,12 +87,16 @@ class CatchUps:
     def needed_after(self, *, is_sending: bool = False) -> list[int]:
         """Return the position of each follower, or only of those that are receiving entries."""
         followers = self._followers.values()
-        return [one.start[0] for one in followers if one.is_sending or not is_sending]
+        return [
+            follower.start[0] for follower in followers if follower.is_sending or not is_sending
+        ]
 
     @property
     def is_sending(self) -> bool:
         """Whether any follower is receiving entries from the disk."""
-        return bool(self._followers) and any(one.is_sending for one in self._followers.values())
+        return bool(self._followers) and any(
+            follower.is_sending for follower in self._followers.values()
+        )
 
     def before_compaction(self, index: int) -> None:
         """Note the position of each follower that may lack entries up to `index`."""
@@ -136,15 +145,16 @@ class CatchUps:
 
     def rejected(self, source: ReplicaId, response: AppendResponse) -> None:
         """Handle a rejected append. Only the response to a probe counts."""
-        catch_up, consensus = self._followers.get(source), self._replica.consensus
+        catch_up = self._followers.get(source)
+        consensus = self._replica.consensus
         if catch_up is None or not catch_up.is_sending or response.term != consensus.term:
             return
         if response.refused_index != catch_up.sent[0]:
             return
         if consensus.status().matched.get(source, 0) < catch_up.start[0]:
-            self._give_up(source)
+            self._give_up(source)  # it also lacks entries that were not retained
         else:
-            catch_up.rewind()
+            catch_up.rewind()  # an append was lost
 
     def produce(self, outbox: Outbox) -> None:
         """Send the entries that were read, and request the next ones."""
@@ -158,7 +168,8 @@ class CatchUps:
                     self._produce(target, catch_up, matched[target], outbox)
 
     def _produce(self, target: ReplicaId, catch_up: CatchUp, matched: int, outbox: Outbox) -> None:
-        replica, read = self._replica, catch_up.read
+        replica = self._replica
+        read = catch_up.read
         if read is not None and read.is_complete:
             if not read.entries:
                 self._give_up(target)
@@ -166,6 +177,7 @@ class CatchUps:
             catch_up.unsent.extend(read.entries)
             catch_up.read = None
         catch_up.acknowledge(matched)
+        # The exemption lasts for as long as the follower makes progress.
         if catch_up.exempt_ticks and not catch_up.idle_ticks:
             catch_up.exempt_ticks = self._timeout_ticks
         if catch_up.must_probe:
@@ -198,18 +210,21 @@ class CatchUps:
         """Advance the timeouts, and release the entries that are unneeded or do not fit."""
         if not self._followers:
             return
-        replica, consensus = self._replica, self._replica.consensus
+        replica = self._replica
+        consensus = replica.consensus
         matched = consensus.status().matched
         for target, catch_up in list(self._followers.items()):
             is_exempt = catch_up.exempt_ticks > 0
-            catch_up.exempt_ticks -= is_exempt
+            if is_exempt:
+                catch_up.exempt_ticks -= 1
             if target not in matched or (matched[target] >= replica.log_start and not is_exempt):
                 del self._followers[target]
             elif replica.disk_full or (not is_exempt and is_over_budget):
                 self._give_up(target)
             elif catch_up.is_sending:
                 catch_up.idle_ticks += 1
-                catch_up.must_probe |= catch_up.idle_ticks % RESEND_TICKS == 0
+                if catch_up.idle_ticks % RESEND_TICKS == 0:
+                    catch_up.must_probe = True
                 if catch_up.idle_ticks >= self._timeout_ticks or consensus.withholds_from(target):
                     catch_up.pause()
                     consensus.snapshot_failed(target)

@@ -1,4 +1,4 @@
-"""Collects the effects that the replicas of a node produce for one batch of events.
+"""Collects the effects that the replicas of a node produce in one turn.
 
 Effects are grouped by destination: one list per peer, and one Reply per client and group. The node
 can then send one frame to each, regardless of the number of groups and requests.
@@ -45,31 +45,24 @@ URGENT: Final = (
 """Messages that are placed first in a frame, because delaying them can cause an election."""
 
 SLICES_PER_TURN: Final = 4
-"""The number of rows that all range queries together may read in one iteration of the node's main
-loop, as a multiple of the ``scan_slice_rows`` option.
-"""
+"""The rows that all range queries may read in a turn, as a multiple of ``scan_slice_rows``."""
 
 
 WATCH_EVENTS_PER_COMMAND: Final = 4
-"""A factor for the limit on watch events. In one iteration of its main loop, a node may process up
-to ``WATCH_EVENTS_PER_COMMAND * apply_commands_max`` watch events. The factor exceeds 1 so that
-lagging watches can catch up.
+"""The watch events of a turn, as a multiple of ``apply_commands_max``. It exceeds 1 so that lagging
+watches can catch up.
 """
 
 
 @dataclass(slots=True)
 class SendAfterSync:
-    """Raft messages that must wait until a write to the write-ahead log is synced. ``last``
-    identifies the last log entry of that write.
-    """
+    """Messages that must wait until a write to the write-ahead log is durable."""
 
     group: GroupId
     replica: ReplicaId
     term: int
     last: tuple[int, int]
-    """The (index, term) of the last log entry that is being synced, or (0, 0) if no entries are
-    being synced.
-    """
+    """The (index, term) of the last entry in that write, or (0, 0) if it has none."""
     messages: list[tuple[ReplicaId, ConsensusMessage]]
 
     def __init__(
@@ -97,32 +90,19 @@ class TurnBudget:
         self.points_time = TimeSlice(clock)
         self.ranges_time = TimeSlice(clock)
         self.commands = config.apply_commands_max
-        """The number of commands that may still be applied in this iteration of the node's main
-        loop. An expensive command, such as a range delete, counts as several.
-        """
+        """Commands to apply. An expensive one, such as a range delete, counts as several."""
         self.points = config.apply_commands_max
-        """The number of single-key reads that may still run in this iteration of the node's main
-        loop.
-        """
+        """Single-key reads."""
         self.rows = SLICES_PER_TURN * config.scan_slice_rows
-        """The number of storage rows that range queries may still read in this iteration of the
-        node's main loop.
-        """
+        """Rows for range queries."""
         self.reply_bytes = config.turn_reply_bytes_max
-        """The number of bytes of query results that may still be produced in this iteration of the
-        node's main loop.
-        """
+        """Bytes of query results."""
         self.watch_effort = WATCH_EVENTS_PER_COMMAND * config.apply_commands_max
-        """The remaining work budget for watches in this iteration of the node's main loop. Reading
-        an event from the change history costs one unit. Delivering the event costs extra, depending
-        on its size.
-        """
+        """Reading an event costs one unit. Delivering it costs more, depending on its size."""
 
 
 class Outbox:
-    """Collects the messages, client replies and log records that a node produces while it processes
-    one batch of events. ``budget`` limits the work done for that batch.
-    """
+    """The messages, replies and log records of one turn."""
 
     def __init__(
         self,
@@ -140,9 +120,9 @@ class Outbox:
         self.budget = TurnBudget(Config()) if budget is None else budget
         self.auditor = Auditor((), is_on=False) if auditor is None else auditor
         self.moment = moment
-        """The time in seconds at which the batch of events is processed; used for metrics."""
+        """The time of the turn in seconds, for metrics."""
         self.arrived_at = arrived_at
-        """The time in seconds at which the first event of the batch arrived."""
+        """When the turn's first event arrived, in seconds."""
         self.urgent: dict[NodeId, list[Envelope]] = {}
         self.messages: dict[NodeId, list[Envelope]] = {}
         self.records: list[Record] = []
@@ -158,18 +138,14 @@ class Outbox:
         self.refusals: dict[int, int] = {}
 
     def send(self, peer: NodeId, envelope: Envelope) -> None:
-        """Queue the message `envelope` for the node `peer`. Use this only for messages that need
-        not wait for a log write to become durable.
-        """
+        """Queue a message for `peer` that need not wait for a sync."""
         lane = self.urgent if isinstance(envelope.message, URGENT) else self.messages
         lane.setdefault(peer, []).append(envelope)
 
     def send_message(
         self, peer: NodeId, group: GroupId, source: ReplicaId, target: ReplicaId, message: Message
     ) -> None:
-        """Queue a message from one replica of a group to another. Use this only for messages that
-        need not wait for a log write to become durable.
-        """
+        """Like :meth:`send`, from the replica `source` to the replica `target`."""
         self.send(peer, Envelope(group, source, target, message))
 
     def reply(
@@ -196,7 +172,8 @@ class Outbox:
         else:
             reply.ids.extend(ids)
             reply.results.extend(results)
-            reply.term, reply.commit = term, commit
+            reply.term = term
+            reply.commit = commit
 
     def _count_refusals(self, results: list[bytes]) -> None:
         for result in results:
@@ -205,20 +182,14 @@ class Outbox:
                 self.refusals[code] = self.refusals.get(code, 0) + 1
 
     def watched(self, connection: int) -> Watched:
-        """Return the ``Watched`` buffer of outgoing watch events for the client connection with the
-        id `connection`. Create the buffer on first use.
-        """
+        """Return the watch output for `connection`, and create it on first use."""
         watched = self.watchers.get(connection)
         if watched is None:
             watched = self.watchers[connection] = Watched(connection)
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Copy this outbox's messages, replies, watch events and statistics into `effects`, the
-        result of processing one batch of events.
-
-        Records for the write-ahead log are not copied. The caller must handle them separately.
-        """
+        """Copy everything into `effects`, except the records and whatever waits for their sync."""
         for peer, envelopes in self.urgent.items():
             effects.messages[peer] = envelopes
         for peer, envelopes in self.messages.items():

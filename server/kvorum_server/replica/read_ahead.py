@@ -1,4 +1,4 @@
-"""The prefetch for the next queries of one queue."""
+"""Prefetches the rows for the next queries of a queue, so that they do not wait for the disk."""
 
 from kvorum_proto.command_pb2 import Query, Result
 from kvorum_server.replica.base import ReplicaBase
@@ -27,7 +27,8 @@ class ReadAhead:
         """Start a prefetch for `queries`, which are the next to run."""
         self._prefetch = self._replica.machine.prefetch(queries)
         self._applied_index = self._replica.applied[0]
-        self.queries_left, self.has_waited = len(queries), False
+        self.queries_left = len(queries)
+        self.has_waited = False
 
     def advance(self, time_slice: TimeSlice, reads: list[DiskRead]) -> bool:
         """Continue the prefetch, and return whether the next query may run."""
@@ -44,7 +45,8 @@ class ReadAhead:
 
     def read(self, query: Query, last_index: int) -> Result | RunningScan:
         """Run `query` on the replica's state machine."""
-        replica, prefetch = self._replica, self._prefetch
+        replica = self._replica
+        prefetch = self._prefetch
         if self.queries_left > 1:
             self.queries_left -= 1
         else:
@@ -58,4 +60,5 @@ class ReadAhead:
 
     def clear(self) -> None:
         """Release the prefetch."""
-        self._prefetch, self.queries_left = None, 0
+        self._prefetch = None
+        self.queries_left = 0

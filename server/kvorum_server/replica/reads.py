@@ -33,9 +33,7 @@ SCANS_OPEN_MAX: Final = 8
 """Maximum concurrent scans per connection. Each scan pins old rows in the engine."""
 
 LOCKED_MS_MAX: Final = 300
-"""The maximum time, in milliseconds, that a query waits on the leader for a transaction to unlock a
-key. After that, the client gets a ``LOCKED`` error and retries.
-"""
+"""How long a query waits on the leader for a lock, before the client gets ``LOCKED``."""
 
 KEEP_ALIVE_SECONDS: Final = 0.1
 """The interval between empty replies to a client that waits for a long scan.
@@ -44,17 +42,13 @@ Without them, the client would resend the query to other nodes and finally close
 """
 
 RANGE_ROWS_MIN: Final = 64
-"""The minimum cost of a range query, in rows. A query that reads fewer rows still uses this much of
-the node's read budget (``TurnBudget.rows``).
-"""
+"""The minimum cost of a range query in ``TurnBudget.rows``."""
 
 PREFETCH_POINTS: Final = 128
 """The number of single-key reads that share a prefetch."""
 
 Waiting = tuple[int, int, Query, float]
-"""A query that waits until the replica is up to date enough to run it: (connection id, request id,
-query, arrival time in seconds).
-"""
+"""A query that may not run yet: (connection, request id, query, arrival time in seconds)."""
 
 
 class PendingRead:
@@ -77,9 +71,7 @@ class PendingRead:
         self.allowed_at = allowed_at
         self.kept_alive_at = self.stepped_until = allowed_at
         self.locked_since: int | None = None
-        """The time at which a transaction's lock first blocked the query, in milliseconds on the
-        Raft group's clock. None if the query was never blocked.
-        """
+        """The log time at which a lock first blocked the query."""
 
     def next_step(self, moment: float) -> float:
         """Return the seconds for the scan's step that starts at `moment`."""
@@ -117,13 +109,11 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether any connection's queue holds items or has been paused with :meth:`pause`."""
+        """Whether any queue has items or is paused."""
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:
-        """Add `item` to the end of the queue of the client `connection`. With ``first=True``, add
-        it to the front instead.
-        """
+        """Add `item` to the end of the queue of `connection`, or with `first` to its front."""
         queue = self._paused.get(connection)
         if queue is None:
             queue = self._ready.get(connection)
@@ -135,9 +125,7 @@ class RoundRobin(Generic[Item]):
             queue.append((request, item))
 
     def take(self) -> tuple[int, int, Item]:
-        """Remove the first item from the queue of the connection whose turn it is. Return
-        (connection, request id, item).
-        """
+        """Remove and return the (connection, request id, item) that is next in the rotation."""
         connection, queue = next(iter(self._ready.items()))
         request, item = queue.popleft()
         if queue:
@@ -163,19 +151,17 @@ class RoundRobin(Generic[Item]):
         return items
 
     def pause(self, connection: int) -> None:
-        """Stop taking items from the queue of the client `connection` until :meth:`resume` is
-        called.
-        """
+        """Take no items of `connection` until :meth:`resume`."""
         self._paused.setdefault(connection, self._ready.pop(connection, deque()))
 
     def resume(self, connection: int) -> None:
-        """Undo :meth:`pause`, so that the queue of the client `connection` is served again."""
+        """Undo :meth:`pause`."""
         queue = self._paused.pop(connection, None)
         if queue:
             self._ready[connection] = queue
 
     def forget(self, connection: int) -> list[Item]:
-        """Remove the queue of the closed client `connection`, and return the items that it held."""
+        """Remove the queue of `connection`, and return its items."""
         queue = self._ready.pop(connection, None) or self._paused.get(connection) or ()
         self._paused.pop(connection, None)
         return [item for _, item in queue]
@@ -188,12 +174,10 @@ class RoundRobin(Generic[Item]):
         for request, item in items:
             if request not in ids:
                 self.put(connection, request, item)
-        return [one for one in items if one[0] in ids]
+        return [(request, item) for request, item in items if request in ids]
 
     def empty(self) -> Iterator[tuple[int, int, Item]]:
-        """Remove and yield all queued items, including those of paused connections. Afterwards, no
-        connection is paused.
-        """
+        """Remove and yield all items, including paused ones. This also ends all pauses."""
         ready, paused = self._ready, self._paused
         self._ready, self._paused = OrderedDict(), {}
         for queues in (ready, paused):
@@ -203,9 +187,7 @@ class RoundRobin(Generic[Item]):
 
 
 class ReadQueue:
-    """The pending queries of one replica. ``on_blocked`` is called when a query must wait because a
-    transaction has locked its keys, or because they are overdue.
-    """
+    """The pending queries of one replica. `on_blocked` is called when one waits for a key."""
 
     def __init__(
         self, replica: ReplicaBase, config: Config, *, on_blocked: Callable[[], None]
@@ -215,6 +197,7 @@ class ReadQueue:
         self._config = config
         self._new: list[Waiting] = []
         self._sealed: dict[int, list[Waiting]] = {}
+        """The batches that wait for their read index, by token."""
         self._allowed: deque[tuple[int, int, list[Waiting]]] = deque()
         """(read index, tick at which it was obtained, queries) of each batch."""
         self._stale: list[Waiting] = []
@@ -229,9 +212,7 @@ class ReadQueue:
         self._locked: list[tuple[int, int, PendingRead]] = []
         """(connection, request id, read) of the queries blocked by locks, in arrival order."""
         self._locked_at = 0
-        """The replica's applied log index when a transaction's lock last blocked any query. Blocked
-        queries are retried when the applied index changes.
-        """
+        """The applied index when a query was last blocked. The next entry causes a retry."""
         self._last_token = 0
         self.waiting = 0
 
@@ -242,39 +223,29 @@ class ReadQueue:
     # --- Waiting for the read index ---
 
     def add(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:
-        """Queue a linearizable query. It waits for the next confirmation of leadership
-        (ReadIndex).
-        """
+        """Queue a linearizable query for the next batch."""
         self._new.append((connection, request, query, moment))
         self.waiting += 1
 
     def add_stale(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:
-        """Queue a query that accepts stale data. It reads this replica's applied state without
-        first confirming leadership with a quorum.
-        """
+        """Queue a query that needs no read index."""
         self._stale.append((connection, request, query, moment))
         self.waiting += 1
 
     @property
     def has_new(self) -> bool:
-        """Whether any linearizable query is queued for which no confirmation of leadership (Raft's
-        ReadIndex) has been started.
-        """
+        """Whether any linearizable query is not in a batch yet."""
         return bool(self._new)
 
     def seal(self) -> int:
-        """Combine the newly queued linearizable queries into one batch, and return the batch's id.
-        The batch then needs a single confirmation of leadership (Raft's ReadIndex).
-        """
+        """Combine the new linearizable queries into a batch, and return its token."""
         self._last_token += 1
         self._sealed[self._last_token] = self._new
         self._new = []
         return self._last_token
 
     def allow(self, token: int, index: int) -> None:
-        """Let the batch of linearizable queries with the id `token` run as soon as the log is
-        applied up to `index`.
-        """
+        """Let the batch `token` run once the log is applied up to `index`."""
         self._allowed.append((index, self._replica.consensus.ticks, self._sealed.pop(token, [])))
 
     def take_overdue(self) -> list[tuple[int, int]]:
@@ -289,9 +260,7 @@ class ReadQueue:
         return [(connection, request) for connection, request, _, _ in overdue]
 
     def reject(self, token: int) -> list[tuple[int, int]]:
-        """Remove a batch of linearizable queries, because this replica could not confirm its
-        leadership. `token` is the batch's id. Return the (connection, request id) of each query.
-        """
+        """Remove the batch `token`, and return the (connection, request id) of each query."""
         rejected = self._sealed.pop(token, [])
         self.waiting -= len(rejected)
         return [(connection, request) for connection, request, _, _ in rejected]
@@ -335,10 +304,9 @@ class ReadQueue:
         )
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
-        """Queue `queries` for execution. The caller must ensure that the replica has applied all
-        log entries that these queries must see.
-        """
-        budget, points = responses.budget, self._points
+        """Queue `queries` for execution. Every entry that they must see must be applied."""
+        budget = responses.budget
+        points = self._points
         # Single-key reads skip their queue and run immediately if that queue is empty and the
         # budget allows them.
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
@@ -352,10 +320,9 @@ class ReadQueue:
                 points.put(connection, request, read)
 
     def _run_point_reads(self, responses: "ReadResponses") -> None:
-        """Run the queued single-key reads, and add their results to `responses`. Stop early at the
-        limits on the number of reads and on reply bytes, which ``responses.budget`` holds.
-        """
-        budget, points, ahead = responses.budget, self._points, self._points_ahead
+        budget = responses.budget
+        points = self._points
+        ahead = self._points_ahead
         while budget.points > 0 and budget.reply_bytes > 0 and points.is_ready:
             if budget.points_time.is_over():
                 self._points_are_slow = True
@@ -387,11 +354,10 @@ class ReadQueue:
             self._ranges.put(connection, request, read)
 
     def _advance_ranges(self, responses: "ReadResponses") -> None:
-        """Read up to ``scan_slice_rows`` more rows for each queued range query. Stop early when the
-        limit on rows or on reply bytes in ``responses.budget`` is reached.
-        """
+        """Run one step of each queued range query, within the turn's budget."""
         replica = self._replica
-        budget, ahead = responses.budget, self._ranges_ahead
+        budget = responses.budget
+        ahead = self._ranges_ahead
         unfinished: list[tuple[int, int, PendingRead]] = []
         while budget.rows > 0 and budget.reply_bytes > 0 and self._ranges.is_ready:
             if budget.ranges_time.is_over():
@@ -412,7 +378,7 @@ class ReadQueue:
                 outcome = ahead.read(read.query, last_index)
             else:
                 budget.rows -= self._config.scan_slice_rows
-                self._close(connection)
+                self._count_closed_scan(connection)
                 outcome = scan.advance(read.next_step(responses.moment)) or scan
             if isinstance(outcome, Result):
                 if outcome.HasField("changes"):
@@ -426,6 +392,7 @@ class ReadQueue:
                 unfinished.append((connection, request, read))
         for connection, request, read in unfinished:
             responses.keep_alive(connection, read)
+            # At the limit, the scan goes first, so that the connection cannot open another one.
             is_at_limit = self._open[connection] >= SCANS_OPEN_MAX
             self._ranges.put(connection, request, read, first=is_at_limit)
 
@@ -447,9 +414,7 @@ class ReadQueue:
         responses.add(connection, request, read, result)
 
     def _first_slice_rows(self, query: Query) -> int:
-        """Estimate how many storage rows the range query `query` reads in its first step. A large
-        query runs in several steps of limited size.
-        """
+        """Estimate the rows that `query` reads in its first step."""
         slice_rows = self._config.scan_slice_rows
         if query.HasField("reserve"):
             return RANGE_ROWS_MIN
@@ -462,10 +427,7 @@ class ReadQueue:
         items = min(wanted.limit, page) if wanted.limit > 0 else page
         return min(slice_rows, max(RANGE_ROWS_MIN, items))
 
-    def _close(self, connection: int) -> None:
-        """Record that one range scan of the client `connection` has ended, by decrementing that
-        client's count of open scans.
-        """
+    def _count_closed_scan(self, connection: int) -> None:
         self._open[connection] -= 1
         if self._open[connection] == 0:
             del self._open[connection]
@@ -478,9 +440,7 @@ class ReadQueue:
         return bool(self._locked)
 
     def retry_blocked(self) -> None:
-        """Requeue the queries that were blocked by a transaction's locks, which may have been
-        released since.
-        """
+        """Requeue the blocked queries, whose locks may have been released."""
         locked, self._locked = self._locked, []
         for connection, request, read in locked:
             queue = self._points if read.query.HasField("get") else self._ranges
@@ -495,7 +455,8 @@ class ReadQueue:
     ) -> bool:
         """Postpone a query that is blocked. Return False if its `result` is final."""
         replica = self._replica
-        query, log_time = read.query, replica.log_time
+        query = read.query
+        log_time = replica.log_time
         if read.locked_since is None:
             read.locked_since = log_time
         if not replica.is_leader or log_time - read.locked_since > LOCKED_MS_MAX:
@@ -514,17 +475,13 @@ class ReadQueue:
     # --- Connections ---
 
     def pause(self, connection: int) -> None:
-        """Stop running the queries of a slow client that has too many unsent replies. The queries
-        stay queued until the client's connection is resumed.
-        """
+        """Stop running the queries of a client that has too many unsent replies."""
         # A queued query uses less memory than its result would.
         self._points.pause(connection)
         self._ranges.pause(connection)
 
     def resume(self, connection: int) -> None:
-        """Resume running the queries of the client `connection`, which were paused because the
-        client was reading its replies too slowly.
-        """
+        """Undo :meth:`pause`."""
         self._points.resume(connection)
         self._ranges.resume(connection)
 
@@ -534,7 +491,7 @@ class ReadQueue:
         for _, read in removed:
             if read.scan is not None:
                 read.scan.close()
-                self._close(connection)
+                self._count_closed_scan(connection)
         if not self._ranges.is_ready:
             self._ranges_ahead.clear()
         self.waiting -= len(removed)
@@ -553,13 +510,13 @@ class ReadQueue:
         if not self._ranges.is_ready:
             self._ranges_ahead.clear()
         locked = len(self._locked)
-        self._locked = [one for one in self._locked if one[0] != connection]
+        self._locked = [blocked for blocked in self._locked if blocked[0] != connection]
         self.waiting -= locked - len(self._locked)
         for waiting in (
             self._new,
             self._stale,
             *self._sealed.values(),
-            *(q for _, _, q in self._allowed),
+            *(queries for _, _, queries in self._allowed),
         ):
             before = len(waiting)
             waiting[:] = [query for query in waiting if query[0] != connection]
@@ -602,9 +559,7 @@ def _may_scan(txn: Txn) -> bool:
 
 
 class ReadResponses:
-    """Collects query results, grouped by client connection. The size of each result counts against
-    ``budget``, which limits how much the node reads before it turns to other work.
-    """
+    """The query results of one turn by connection. Their size counts against ``budget``."""
 
     __slots__ = ("_group", "_served", "budget", "count", "kept_alive", "moment", "of", "outbox")
 
@@ -612,9 +567,7 @@ class ReadResponses:
         self.of: dict[int, tuple[list[int], list[bytes]]] = {}
         self.count = 0
         self.kept_alive: list[int] = []
-        """The client connections that must be sent a keep-alive (an empty reply), so that they do
-        not time out during a long scan.
-        """
+        """The connections that get an empty reply (see ``KEEP_ALIVE_SECONDS``)."""
         self.outbox = outbox
         self.budget = outbox.budget
         self.moment = outbox.moment
@@ -622,17 +575,13 @@ class ReadResponses:
         self._group = group
 
     def keep_alive(self, connection: int, read: PendingRead) -> None:
-        """Schedule an empty reply that shows the client `connection` that its query `read` is still
-        running. Each query gets at most one such reply every ``KEEP_ALIVE_SECONDS``.
-        """
+        """Schedule an empty reply for the unfinished `read`, if one is due."""
         if connection > 0 and self.moment - read.kept_alive_at >= KEEP_ALIVE_SECONDS:
             read.kept_alive_at = self.moment
             self.kept_alive.append(connection)
 
     def add(self, connection: int, request: int, read: PendingRead, result: Result) -> None:
-        """Store the result of one query until it is sent to the client. `connection` and `request`
-        are the ids of the client's connection and request.
-        """
+        """Store the `result` of one query."""
         encoded = result.SerializeToString()
         if connection > 0:
             self._served.count_query(

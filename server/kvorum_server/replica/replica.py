@@ -1,10 +1,9 @@
-"""One replica of a Raft group: it connects consensus, the state machine and client requests.
+"""One replica of a group: it connects consensus, the state machine and client requests.
 
-The node handles events in batches. For each batch, the ``ReplicaManager`` first passes the replica
-its incoming messages and timer ticks, and reports completed syncs of the write-ahead log. The
-replica then does the following:
+In each turn, the ``ReplicaManager`` first passes the replica its messages, ticks and completed
+syncs. The replica then does the following:
 
-1. It appends the accepted client commands to its Raft log.
+1. It appends the accepted client commands to its log.
 2. It puts outgoing messages and new write-ahead log records into the :class:`Outbox`.
 3. It applies the entries that are committed and durable, and replies to their clients.
 
@@ -67,27 +66,21 @@ from kvorum_server.types import (
 )
 
 RAFT_REQUEST_TYPES: Final = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
-"""The types of Raft requests that are checked for a removed sender. If the sender is no longer in
-the group, it gets a ``ReplicaRemoved`` response.
-"""
+"""The requests that get the response ``ReplicaRemoved`` if their sender was removed."""
 
 BACKLOG_ENTRIES_MAX, BACKLOG_BYTES_MAX = 16, 4096
-"""The maximum number and total size of committed entries that may wait until the next tick, to be
-applied in one batch. If either limit is exceeded, the entries are applied immediately.
-"""
+"""The limits up to which committed entries may wait for the next tick, to be applied together."""
 
-# A follower needs one batch to write new entries and one to acknowledge them after the sync. The
-# third allows for a batch that arrives during the sync.
 BACKLOG_TURNS_MAX: Final = 3
-"""The maximum number of consecutive iterations of the node's main loop in which a replica may
-postpone applying committed entries, so that network and disk I/O can go first.
+"""The consecutive turns for which a replica may postpone applying, so that I/O can go first.
+
+A follower needs one turn to write new entries and one to acknowledge them after the sync. The third
+allows for a turn during the sync.
 """
 
 
 class Replica(ReplicaBase):
-    """One node's replica of a Raft group. It applies the committed log entries, and drives
-    consensus, client requests, snapshot transfers and consistency checks.
-    """
+    """Applies committed entries, and drives consensus, requests, snapshots and state checks."""
 
     def __init__(
         self,
@@ -121,9 +114,7 @@ class Replica(ReplicaBase):
         self.was_removed = False
         """Whether a peer reported that this replica is no longer a member."""
         self.gone: set[ReplicaId] = set()
-        """The ids of other replicas in this group that no longer exist, as reported by the nodes
-        that were assigned to host them.
-        """
+        """Other replicas that their nodes have reported as removed."""
         self.waiting_for = ""
         """On the leader: what a pending membership change is waiting for."""
         self.checkpoint_index = self.applied[0]
@@ -133,6 +124,7 @@ class Replica(ReplicaBase):
         self._next_commands: Sequence[Submission] | None = None
         """The commands of the first committed entry, once they are parsed."""
         self._forecast: RenewalForecast | None = None
+        """The results of the lease renewals behind an unfinished entry."""
         self._prefetch: RunningPrefetch | None = None
         self._backlog_is_due = False
         self._turns_waited = 0
@@ -140,17 +132,14 @@ class Replica(ReplicaBase):
         self._logged_role: dict[str, str | int] = {}
         """The last role change that was logged."""
         self.commit_delay_ms = 0
-        """The latency of the latest batch of client commands, in milliseconds. The leader measures
-        it from appending the batch to applying it.
-        """
+        """On the leader: the time from appending to applying the latest batch of commands."""
 
     # --- Time ---
 
     def tick(self, now: int, disk: SpaceStatus, peers: Collection[NodeId], outbox: Outbox) -> bool:
-        """Run this replica's periodic work for one timer tick, such as heartbeats, timeouts and
-        lease expiry. Return whether the replica has work to process afterwards.
-        """
-        self.disk_space, self.consensus.disk_full = disk, disk.is_full
+        """Run the periodic work, and return whether the replica needs a turn."""
+        self.disk_space = disk
+        self.consensus.disk_full = disk.is_full
         if self.is_leader:
             self.at(now)  # heartbeats must carry the current log time
         self._backlog_is_due = self.has_backlog
@@ -168,9 +157,7 @@ class Replica(ReplicaBase):
     # --- Messages ---
 
     def step(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> None:
-        """Handle a message from the node `peer`. Drop the message if the group's membership places
-        the sending replica on a different node.
-        """
+        """Handle a message from `peer`, unless the configuration has its sender on another node."""
         source = envelope.source_replica
         identity = self.consensus.configuration.identity_of(source)
         if identity is not None and identity != peer:
@@ -215,16 +202,11 @@ class Replica(ReplicaBase):
     # --- Membership ---
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRejection:
-        """Append a log entry that changes the Raft group's membership to `configuration`, and
-        return the entry. Return a ProposeRejection if this replica is not the leader or the change
-        is not allowed.
-        """
+        """Append and return an entry with `configuration`, or return why that is not possible."""
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
     def caught_up(self) -> set[ReplicaId]:
-        """Return the learners that are ready to become voters: their state machine is intact and
-        their log is nearly up to date. Call only on the leader.
-        """
+        """On the leader, return the learners that have a state and a nearly complete log."""
         status = self.consensus.status()
         caught_up_index = status.last_index - self._config.learner_lag_entries_max
         return {
@@ -236,11 +218,7 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Return whether this replica has finished handling its incoming Raft messages and
-        requests.
-
-        If the only work left is to send Raft messages, add them to `outbox` and return True.
-        """
+        """Return whether the replica needs no turn after a message. Send any responses directly."""
         consensus = self.consensus
         if consensus.has_more_than_messages() or self.has_due_backlog or self.transfers.in_progress:
             return False
@@ -252,9 +230,7 @@ class Replica(ReplicaBase):
         return not self.requests.has_new
 
     def drain(self, outbox: Outbox) -> None:
-        """Process one batch of output from the consensus algorithm, such as messages to send and
-        entries to store. Call this repeatedly until no output is left.
-        """
+        """Process one ``Ready`` of the consensus core."""
         ready = self.consensus.ready()
         for change in ready.transitions:
             details: dict[str, str | int] = {
@@ -307,9 +283,7 @@ class Replica(ReplicaBase):
         )
 
     def durable(self, held: SendAfterSync, outbox: Outbox) -> None:
-        """Handle a completed sync of the write-ahead log. Notify the consensus algorithm of the
-        entries that are now durable. Then send the Raft messages that had to wait for the sync.
-        """
+        """Report the entries of a completed sync, and send the messages that waited for it."""
         index, term = held.last
         if index:
             self.consensus.appended(index, term)
@@ -328,7 +302,8 @@ class Replica(ReplicaBase):
         while self.has_backlog and budget.commands > 0 and not self.state_check.pauses_applying:
             if budget.apply_time.is_over() or not self._prefetch_next(outbox):
                 break
-            effort, prefetch = self.machine.effort, self._prefetch
+            effort = self.machine.effort
+            prefetch = self._prefetch
             if prefetch is not None:
                 prefetch.attach()
             if self.machine.unfinished:
@@ -345,10 +320,14 @@ class Replica(ReplicaBase):
             self._confirm_renewals(outbox)
 
     def _confirm_renewals(self, outbox: Outbox) -> None:
-        """Respond to the committed lease renewals that wait behind a sweep."""
+        """Respond to the committed lease renewals that wait behind an unfinished delete. Otherwise
+        a long delete would make their clients lose their locks.
+        """
         machine = self.machine
         assert isinstance(machine, KvMachine)
-        forecast = self._forecast = self._forecast or machine.forecast()
+        if self._forecast is None:
+            self._forecast = machine.forecast()
+        forecast = self._forecast
         for entry in islice(self._committed, forecast.entries, None):
             if entry.level > FEATURE_LEVEL or entry.index in self._skipped:
                 return
@@ -409,16 +388,12 @@ class Replica(ReplicaBase):
 
     @property
     def holds_skipped_entry(self) -> bool:
-        """Whether the Raft log still contains an entry that this replica did not execute, because
-        an operator marked it to be skipped.
-        """
+        """Whether the log still contains an entry that an operator made this replica skip."""
         return any(self.log_start < skipped <= self.applied[0] for skipped in self._skipped)
 
     @property
     def has_work(self) -> bool:
-        """Whether this replica has queries to run, new requests to process, or snapshot chunks that
-        it can send now.
-        """
+        """Whether there are queries to run, new requests, or snapshot chunks to send."""
         requests = self.requests
         return requests.reads.has_work or requests.has_new or self.transfers.has_work
 
@@ -445,10 +420,7 @@ class Replica(ReplicaBase):
         )
 
     def postpone_backlog(self) -> bool:
-        """Return True if this replica may delay applying its committed entries once more, so that
-        it can apply a larger batch later. Each call counts as one delay, and ``BACKLOG_TURNS_MAX``
-        delays are allowed.
-        """
+        """Count one delay of applying, and return whether ``BACKLOG_TURNS_MAX`` allows it."""
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX
 
@@ -464,7 +436,8 @@ class Replica(ReplicaBase):
             tail = 0
         if any(self.log_start < skipped <= checkpoint_index for skipped in self._skipped):
             # A follower unaware of the skip would apply the entry if it received the log.
-            tail, needed_from = 0, None
+            tail = 0
+            needed_from = None
         # Keep the last `tail` entries for slow followers, but only those after the previous
         # checkpoint. Otherwise an idle group would keep its last entries forever. Those entries
         # would hold up the deletion of write-ahead log segments, which all groups share and which
@@ -489,9 +462,7 @@ class Replica(ReplicaBase):
         )
 
     def lose_state(self, outbox: Outbox) -> None:
-        """Mark this replica's state machine data as lost or corrupt. The replica serves no reads
-        until a snapshot has replaced that data.
-        """
+        """Mark the state as corrupt. The replica serves no reads until a snapshot replaces it."""
         if self.consensus.rebuilding:
             return
         self.consensus.lose_state()

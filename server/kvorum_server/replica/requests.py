@@ -65,9 +65,7 @@ THIS_NODE: Final = 0
 """The connection id of the node's own commands. Client connections start at 1."""
 
 NODES: Final = -1
-"""A placeholder that is used instead of a client's connection id when a request comes from another
-node (see ``multigroup/group_requests.py``).
-"""
+"""The connection id of calls from other nodes (see ``multigroup/group_requests.py``)."""
 
 AWAITED_EXPIRY: Final = 0
 """The slot of the expiry that queries wait for, so that it and the regular expiry never wait for
@@ -84,9 +82,7 @@ class Pending:
 
 
 class Requests:
-    """Tracks the commands (writes) and queries (reads) that one replica has accepted but not yet
-    answered.
-    """
+    """The commands and queries that one replica has accepted but not yet answered."""
 
     def __init__(self, replica: ReplicaBase, config: Config) -> None:
         self._replica = replica
@@ -98,9 +94,7 @@ class Requests:
         self._pending: dict[int, Pending] = {}
         self._pending_commands = 0
         self._own: Counter[int] = Counter()
-        """The number of in-flight commands that the node generated itself, such as lease expiry.
-        The key is the command's slot.
-        """
+        """The number of the node's own commands in flight, by slot (see ``AWAITED_EXPIRY``)."""
         self._own_new: list[Admitted] = []
         self.follow_ups: dict[bytes, Admitted] = {}
         """The node's own commands that are not appended yet, by unique name: steps of transactions,
@@ -113,10 +107,7 @@ class Requests:
         self._batch_is_due = False
         self._commits_are_fast_until = 0
         self._postponed: list[tuple[int, Admitted]] = []
-        """Delayed ``finish`` commands, which tell this partition to commit or abort a
-        cross-partition transaction. They wait to share a log entry with the next write, at most
-        until the next tick.
-        """
+        """``finish`` commands of transactions. They wait up to one tick to share an entry."""
 
     def set_limits(self, config: Config) -> None:
         """Switch to raised limits."""
@@ -129,9 +120,7 @@ class Requests:
 
     @property
     def pending_commands(self) -> int:
-        """The number of accepted commands that have no reply yet. This includes commands that the
-        node generated itself.
-        """
+        """The accepted commands without a reply, including the node's own."""
         return self._pending_commands
 
     # --- Admission ---
@@ -148,7 +137,8 @@ class Requests:
         An Error as `authorizer` rejects every command, for example after failed authentication.
         """
         replica = self._replica
-        connection, ids = proposed.connection, proposed.ids
+        connection = proposed.connection
+        ids = proposed.ids
         from_node = connection == NODES
         # Requests from nodes are exempt from the limit: they release locks, which reduces the load.
         waiting = 0 if proposed.urgent or from_node else self._pending_commands + len(ids)
@@ -181,6 +171,7 @@ class Requests:
         self._pending_commands += len(admitted.submissions)
         if from_node and _only_finishes(admitted):
             self._postponed.append((connection, admitted))
+            # A watch or a blocked query is waiting for the outcome.
             if replica.consensus.watched or self.reads.has_blocked:
                 self.flush_postponed()
             return
@@ -197,9 +188,7 @@ class Requests:
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Authorize a client's queries, and queue or reject each one. A linearizable query then
-        waits until the leader has confirmed its leadership (Raft's ReadIndex).
-        """
+        """Authorize a client's queries, and queue or reject each one."""
         replica = self._replica
         connection = queried.connection
         serves_as_follower = level >= FOLLOWER_READS_LEVEL and not replica.is_leader
@@ -211,8 +200,9 @@ class Requests:
                 result = Result(error=error).SerializeToString()
                 replica.reply(connection, [request], [result], outbox)
                 continue
-            # A reservation waits only for commands that are in the log.
-            self._batch_is_due |= bool(self._batcher.batches) and query.HasField("reserve")
+            # A reservation waits only for commands that are in the log, so append the others now.
+            if self._batcher.batches and query.HasField("reserve"):
+                self._batch_is_due = True
             stale = query.consistency == Query.STALE
             if stale and query.staleness_ms_max:
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)
@@ -231,7 +221,8 @@ class Requests:
                 self.reads.add_stale(connection, request, query, outbox.arrived_at)
             elif query.consistency in (Query.LINEARIZABLE, Query.STALE):
                 self.reads.add(connection, request, query, outbox.arrived_at)
-                self._new_reads_need_leader |= not serves_as_follower
+                if not serves_as_follower:
+                    self._new_reads_need_leader = True
             else:
                 unknown = error_result(
                     INVALID_REQUEST, "unknown consistency; use LINEARIZABLE, STALE or OPTIMISTIC"
@@ -288,16 +279,12 @@ class Requests:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether there is work for the next timer tick. That work is appending postponed
-        transaction commands to the log, or retrying queries that are blocked by locks.
-        """
+        """Whether the next tick must append postponed commands or retry blocked queries."""
         has_commands = self.follow_ups or self._postponed or self._has_batches
         return bool(has_commands) or self.reads.has_blocked
 
     def tick(self, outbox: Outbox) -> None:
-        """Schedule the postponed commands, which wait up to one tick to share an entry with
-        others.
-        """
+        """Redirect overdue queries to the leader, and schedule the postponed commands."""
         for connection, request in self.reads.take_overdue():
             self._replica.reply(connection, [request], [_not_leader(self._replica)], outbox)
         self._follow_ups_are_due = bool(self.follow_ups)
@@ -311,9 +298,7 @@ class Requests:
         results: list[bytes],
         outbox: Outbox,
     ) -> None:
-        """Send `results` to the client, or only mark the node's own commands as no longer in
-        flight.
-        """
+        """Send `results` to the client, or release the slots of the node's own commands."""
         if connection == THIS_NODE:
             self._own.subtract(ids)
             assert min(self._own.values()) >= 0, "a command was completed twice"
@@ -353,9 +338,7 @@ class Requests:
 
     @property
     def has_new(self) -> bool:
-        """Whether there are new commands to append to the log, or new linearizable queries that
-        need a confirmation of leadership.
-        """
+        """Whether :meth:`propose` has commands to append or a read index to request."""
         return bool(
             self._own_new
             or self._follow_ups_are_due
@@ -387,8 +370,7 @@ class Requests:
     # --- Proposing ---
 
     def propose(self, level: int, outbox: Outbox) -> None:
-        """Append the accepted commands to the log. If there are new linearizable queries, also
-        start a confirmation of leadership for them (Raft's ReadIndex).
+        """Append the accepted commands, and request a read index for new linearizable queries.
 
         The commands are appended in this order:
 
@@ -402,7 +384,8 @@ class Requests:
         if self._query_was_blocked:
             self._query_was_blocked = False
             self._submit_awaited_expiry()
-        self._batch_is_due |= bool(self._own_new) or self._follow_ups_are_due or self._log_was_full
+        if self._own_new or self._follow_ups_are_due or self._log_was_full:
+            self._batch_is_due = True
         for admitted in self._own_new:
             self._batcher.add(THIS_NODE, admitted)
         self._own_new.clear()
@@ -417,12 +400,15 @@ class Requests:
                 self._propose_batch(level, batch, outbox)
         if self.reads.has_new:
             token = self.reads.seal()
-            any_replica, self._new_reads_need_leader = not self._new_reads_need_leader, False
+            any_replica = not self._new_reads_need_leader
+            self._new_reads_need_leader = False
             if not self._replica.consensus.read(token, any_replica=any_replica):
                 self.reject_reads(token, outbox)
 
     def _propose_batch(self, level: int, batch: Batch, outbox: Outbox) -> None:
-        batch.arrived_at, batch.taken_at = batch.arrived_at or outbox.arrived_at, outbox.moment
+        if not batch.arrived_at:
+            batch.arrived_at = outbox.arrived_at
+        batch.taken_at = outbox.moment
         rejection = self._append(level, batch, outbox)
         if rejection is not None:
             self._reject_batch(batch, rejection, outbox)
@@ -436,9 +422,6 @@ class Requests:
         return None
 
     def _propose_follow_ups(self, level: int, outbox: Outbox) -> None:
-        """Append to the Raft log the queued commands that this node generated itself, such as the
-        next steps of two-phase commits. If the log is full, the remaining commands stay queued.
-        """
         self._log_was_full = False
         for admitted in self.follow_ups.values():
             self._urgent.add(THIS_NODE, admitted)
@@ -463,6 +446,7 @@ class Requests:
         position = 0
         for connection, ids in batch.clients:
             if connection == THIS_NODE and rejection is ProposeRejection.LOG_FULL:
+                # Maintenance becomes a follow-up, which gets freed capacity before clients do.
                 command = batch.submissions[position]
                 self.follow_ups[b"upkeep %d" % ids[0]] = _in_slot(command, ids[0])
                 self._log_was_full = True
@@ -478,9 +462,7 @@ class Requests:
         return commands_in(entry.payload) if pending is None else pending.batch.submissions
 
     def take(self, entry: Entry) -> Batch | None:
-        """Return the batch of commands that this leader appended as the log entry `entry`, and stop
-        tracking the batch as pending. Return None if this leader did not append the entry.
-        """
+        """Remove and return the batch of `entry`, or None if this leader did not append it."""
         pending = self._pending.pop(entry.index, None)
         if pending is None:
             return None
@@ -495,20 +477,19 @@ class Requests:
         pending = self._pending.get(entry.index)
         if pending is None:
             return
-        batch, position = pending.batch, 0
+        batch = pending.batch
+        position = 0
         for connection, ids in batch.clients:
             positions = range(position, position + len(ids))
-            known = [one for one in positions if results[one] and one not in batch.replied]
+            known = [index for index in positions if results[index] and index not in batch.replied]
             if known:
                 batch.replied.update(known)
-                early_ids = [ids[one - position] for one in known]
-                self._reply(connection, early_ids, [results[one] for one in known], outbox)
+                early_ids = [ids[index - position] for index in known]
+                self._reply(connection, early_ids, [results[index] for index in known], outbox)
             position += len(ids)
 
     def reply_to_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
-        """Send `results`, one for each command in `batch`, to the clients that sent these
-        commands.
-        """
+        """Send one of `results` for each command in `batch`."""
         replica = self._replica
         position = 0
         moments = (
@@ -528,9 +509,9 @@ class Requests:
                 if outbox.auditor.is_on:
                     outbox.auditor.answered(connection, replica.group, submissions, own_results)
             if batch.replied:
-                rest = [one for one in range(position, end) if one not in batch.replied]
-                ids = [ids[one - position] for one in rest]
-                own_results = [results[one] for one in rest]
+                rest = [index for index in range(position, end) if index not in batch.replied]
+                ids = [ids[index - position] for index in rest]
+                own_results = [results[index] for index in rest]
             if ids:
                 self._reply(connection, ids, own_results, outbox)
             position = end
@@ -572,28 +553,24 @@ class Requests:
             self._replica.reply(connection, [request], [result], outbox)
 
     def reject_all_reads(self, outbox: Outbox) -> None:
-        """Reject all pending queries, because this replica's state machine data is lost."""
+        """Reject all pending queries, because the state is lost."""
         for connection, request in self.reads.close():
             self._replica.reply(connection, [request], [REBUILDING], outbox)
 
     def reject_reads(self, token: int, outbox: Outbox) -> None:
-        """Reply with a not-leader error to the batch of linearizable queries with the id `token`,
-        because this replica could not obtain a read index.
-        """
+        """Redirect the batch of queries `token`, which got no read index, to the leader."""
         result = _not_leader(self._replica)
         for connection, request in self.reads.reject(token):
             self._replica.reply(connection, [request], [result], outbox)
 
     def check_invariants(self, *, is_leader: bool) -> None:
-        """Raise AssertionError if the number of pending commands is negative, or if a replica that
-        is not the leader still waits for log entries that it appended.
-        """
+        """Raise AssertionError if the pending commands are inconsistent with the role."""
         assert self._pending_commands >= 0
         assert not self._pending or is_leader
 
 
 def _only_finishes(admitted: Admitted) -> bool:
-    return all(one.WhichOneof("command") == "finish" for one in admitted.submissions)
+    return all(submission.WhichOneof("command") == "finish" for submission in admitted.submissions)
 
 
 def _own_command(submission: Submission) -> Admitted:

@@ -30,11 +30,8 @@ Row = tuple[bytes, bytes]
 
 
 def chain_checksum(checksum: int, rows: tuple[Row, ...]) -> int:
-    """Return the CRC-32C `checksum` extended with `rows`, including their key and value lengths.
-
-    A snapshot is sent in chunks, and `rows` holds the rows of one chunk. Passing each result to the
-    next call gives one checksum for the whole snapshot, which also detects rows lost between
-    chunks.
+    """Return the CRC-32C `checksum` extended with `rows`, including their lengths. Chaining it
+    across chunks also detects a lost chunk.
 
     >>> chain_checksum(0, ((b"ab", b"c"),)) == chain_checksum(0, ((b"a", b"bc"),))
     False
@@ -95,9 +92,7 @@ class SnapshotSender:
 
     @property
     def can_produce(self) -> bool:
-        """Whether a snapshot chunk can be sent now. That is the case if a chunk must be resent, or
-        if rows remain and fewer than ``snapshot_window`` chunks are unacknowledged.
-        """
+        """Whether a chunk must be resent, or rows remain and the window has capacity."""
         if self._resend_from is not None:
             return True
         return self._rows is not None and len(self._unacknowledged) < self._config.snapshot_window
@@ -136,12 +131,7 @@ class SnapshotSender:
         return self._unacknowledged[number - first]
 
     def acknowledge(self, next_number: int) -> bool:
-        """Record that the follower has received all snapshot chunks before the number
-        `next_number`.
-
-        Return False if the follower has lost the chunks that it acknowledged earlier, so that the
-        transfer must be abandoned. Otherwise return True.
-        """
+        """Release the chunks before `next_number`. Return False to abandon the transfer."""
         first = self._unacknowledged[0].number if self._unacknowledged else self._produced
         if next_number < first or next_number > self._produced:
             # Ignore an outdated or invalid number, except 0. A follower that requests chunk 0 again
@@ -156,18 +146,14 @@ class SnapshotSender:
         return True
 
     def tick(self) -> bool:
-        """Count a timer tick towards the timeout of this snapshot transfer; progress resets the
-        count. Return False if the transfer has timed out.
-        """
+        """Count a tick without progress, and return False if the transfer has timed out."""
         self._idle_ticks += 1
         if self._idle_ticks % RESEND_TICKS == 0 and self._unacknowledged:
             self._resend_from = self._unacknowledged[0].number
         return self._idle_ticks < self.timeout_ticks
 
     def close(self) -> None:
-        """Stop sending the snapshot to the follower. Discard the buffered chunks, and release the
-        snapshot in the storage engine.
-        """
+        """Discard the buffered chunks, and release the engine's view."""
         self._rows = None
         self._unacknowledged.clear()
         self._resend_from = None
@@ -175,12 +161,10 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Receives one snapshot from the leader, chunk by chunk and in order. ``next_number`` is the
-    number of the next expected chunk, from which the leader resends after a loss.
+    """Receives the chunks of one snapshot in order. ``next_number`` is the expected chunk.
 
-    The received rows are stored under a new key prefix, identified by `space`. The replica's
-    current data therefore stays intact until the snapshot is installed. If the transfer is
-    interrupted, the next startup or transfer deletes the received rows.
+    The rows go to the new `space`, so the replica's state stays intact until the snapshot is
+    installed. If the transfer is interrupted, the next startup or transfer deletes them.
     """
 
     def __init__(self, *, source: ReplicaId, chunk: SnapshotChunk, space: int) -> None:
@@ -198,8 +182,7 @@ class SnapshotReceiver:
         """The ticks since the last chunk was accepted."""
 
     def accept(self, chunk: SnapshotChunk) -> tuple[Row, ...] | None:
-        """Verify the next snapshot `chunk`, and return the rows that the caller must store. Their
-        keys do not yet include the replica's storage key prefix.
+        """Verify `chunk`, and return the rows to store. Their keys lack the space.
 
         Return () for a duplicate or out-of-order chunk, and None for a corrupt one.
         """
@@ -222,9 +205,7 @@ class SnapshotReceiver:
         return rows + self._meta_rows if chunk.last else rows
 
     def tick(self, timeout_ticks: int) -> bool:
-        """Count a timer tick in which no snapshot chunk arrived. Return False if the sender has
-        timed out.
-        """
+        """Count a tick without a chunk, and return False if the sender has timed out."""
         self.idle_ticks += 1
         extra_ticks = self._received_bytes // BYTES_PER_EXTRA_TICK
         return self.complete or self.idle_ticks < timeout_ticks + extra_ticks

@@ -27,25 +27,17 @@ from kvorum_server.types import (
 CHUNKS_PER_TURN = 4
 
 UNLIMITED = 1 << 62
-"""A number of bytes so large that, as the per-tick limit for sending snapshot data, it disables
-throttling.
-"""
+"""A budget that disables throttling."""
 
 CHUNKS_PER_TIMEOUT = 4
-"""The minimum number of snapshot chunks that throttling lets through per
-``snapshot_timeout_ticks``. This keeps a throttled transfer from timing out.
-"""
+"""The chunks that throttling allows per ``snapshot_timeout_ticks``, to prevent a timeout."""
 
 SNAPSHOT_REQUEST_TICKS = 8
-"""The number of timer ticks between snapshot requests from a replica that has lost its state
-machine data.
-"""
+"""The interval at which a rebuilding replica requests a snapshot."""
 
 
 class SnapshotTransfers:
-    """Sends and receives the snapshots of one replica. The callbacks ``new_transfer`` and
-    ``new_space`` return a transfer id and a storage key prefix number, each unique on this node.
-    """
+    """`new_transfer` and `new_space` return ids that are unique on this node."""
 
     def __init__(
         self,
@@ -65,9 +57,7 @@ class SnapshotTransfers:
         self._wanted: set[ReplicaId] = set()
         self.catch_ups = CatchUps(replica, config)
         self.rebuilding: set[ReplicaId] = set()
-        """Followers that still have their Raft log, but need a snapshot because they lost their
-        state machine data.
-        """
+        """Followers that have their log, but need a snapshot because they lost their state."""
         self._request_ticks = 0
         self.sharers = 1
         """The number of groups on this node that are sending snapshots."""
@@ -141,20 +131,15 @@ class SnapshotTransfers:
                 replica.send(target, chunk, outbox)
 
     def needed_from(self) -> int | None:
-        """Return the highest index up to which the leader can compact its log without dropping
-        entries that a follower needs after its snapshot. Return None if no follower is receiving a
-        snapshot or catching up after one.
-        """
+        """Return the lowest index after which a recovering follower needs entries, or None."""
         # If the in-memory log exceeds its size limit, the caller compacts past this index anyway.
         # Followers then get the entries from the disk.
         snapshots = [sender.meta.index for sender in self._senders.values()]
         return min(snapshots + self.catch_ups.needed_after(is_sending=True), default=None)
 
     def _refill_budget(self) -> None:
-        """Set the number of snapshot bytes that this replica may send during the next timer tick.
-
-        This limit keeps snapshot transfers from slowing down client requests. All Raft groups on
-        the node share the rate ``snapshot_bytes_per_second``.
+        """Set the bytes for the next tick. All groups share ``snapshot_bytes_per_second``, so that
+        snapshots do not slow down client requests.
         """
         config = self._config
         # A lagging voter is not throttled, because the group tolerates fewer failures until it has
@@ -175,9 +160,7 @@ class SnapshotTransfers:
 
     @property
     def chunks_in_flight(self) -> int:
-        """The highest number of sent but unacknowledged chunks among this replica's outgoing
-        snapshot transfers.
-        """
+        """The highest number of unacknowledged chunks of any outgoing transfer."""
         return max((sender.chunks_in_flight for sender in self._senders.values()), default=0)
 
     @property
@@ -227,21 +210,15 @@ class SnapshotTransfers:
         chunk: SnapshotChunk,
         outbox: Outbox,
     ) -> None:
-        """Store the rows of a snapshot `chunk` from the leader of the current term, and respond.
-        Ignore a chunk from any other sender.
+        """Store the rows of a `chunk` from the current leader, and respond.
 
-        If this node's disk is full, ignore the chunk too. The leader resends it and eventually
-        times out.
-
-        This method does not install the snapshot. After the last chunk, the ReplicaManager flushes
-        the rows to disk and installs them atomically.
-
-        An unfinished transfer and its rows are dropped if the commit index passes the snapshot's
-        index, the leader changes, or the transfer times out.
+        The ReplicaManager installs the snapshot after the last chunk and a flush. An unfinished
+        transfer is dropped if the commit index passes its index, the leader changes, or it times
+        out.
         """
         replica = self._replica
         if replica.disk_full:
-            return
+            return  # the leader resends the chunk and eventually times out
         consensus = replica.consensus
         if chunk.term != consensus.term or consensus.leader != source:
             return
@@ -258,7 +235,7 @@ class SnapshotTransfers:
         receiver = self.receiver
         if receiver is None or receiver.transfer != chunk.transfer:
             if receiver is not None and receiver.complete and receiver.source == source:
-                return
+                return  # the complete snapshot is waiting for its flush
             if chunk.number != 0:
                 self._respond(source, chunk, 0, outbox, refused=True)
                 return
@@ -299,9 +276,7 @@ class SnapshotTransfers:
         self._replica.send(source, response, outbox)
 
     def arrived(self) -> SnapshotReceiver | None:
-        """Return the SnapshotReceiver once all chunks of the incoming snapshot have arrived. Each
-        receiver is returned only once; all other calls return None.
-        """
+        """Return the receiver exactly once, after its last chunk has arrived."""
         receiver = self.receiver
         if receiver is None or not receiver.complete or receiver.reported:
             return None
@@ -315,21 +290,13 @@ class SnapshotTransfers:
             self.receiver = None
 
     def take_abandoned(self) -> list[int]:
-        """Return the integer key prefixes under which snapshot transfers have left obsolete rows in
-        the storage engine. Each prefix is returned only once, and the caller should delete its
-        rows.
-        """
+        """Remove and return the spaces of abandoned transfers, which the caller must drop."""
         spaces, self._abandoned_spaces = self._abandoned_spaces, []
         return spaces
 
     @property
     def in_progress(self) -> bool:
-        """Whether this replica has any of the following snapshot work left:
-
-        - Sending or receiving a snapshot.
-        - Sending compacted entries from the disk.
-        - Deleting stored rows that a snapshot transfer no longer uses.
-        """
+        """Whether a snapshot or compacted entries are in transfer, or abandoned rows remain."""
         return bool(
             self._senders
             or self._wanted
@@ -341,11 +308,7 @@ class SnapshotTransfers:
     # --- Time ---
 
     def tick(self, outbox: Outbox) -> None:
-        """Advance the timers of this replica's snapshot transfers, and end the transfers that have
-        completed or timed out.
-
-        If this replica has lost its data, also request a snapshot from the leader periodically.
-        """
+        """End completed and expired transfers. A rebuilding replica also requests a snapshot."""
         if self._replica.consensus.rebuilding:
             self._request_snapshot(outbox)
         if self._senders:

@@ -36,16 +36,10 @@ RESEND_TICKS = 40
 """The ticks after which a follower resends its hash, and a leader proposes a lost check again."""
 
 RESENDS = 10
-"""The maximum number of times per consistency check that a follower sends the hash of its data to
-the leader.
-"""
+"""How often a follower sends its hash for one check."""
 
 WAIT_TICKS_MIN = 40
-"""The minimum timeout, in timer ticks, for followers to report the hash of their data in a
-consistency check.
-
-The leader adds twice the time that it needed to hash its own data.
-"""
+"""How long the leader waits for hashes, plus twice the time that its own hash took."""
 
 LONG_HASH_MS, LONG_HASH_FACTOR = 60_000, 10
 """If hashing takes longer than ``LONG_HASH_MS``, checks are at least ``LONG_HASH_FACTOR`` hashing
@@ -58,9 +52,7 @@ RECHECK_DIVISOR = 10
 
 @dataclass(frozen=True, slots=True)
 class StateCheckResult:
-    """The result of a consistency check, in which the leader compares the hashes of the replicas'
-    data at log index ``index``. ``agreed`` is the majority's hash, or None without a majority.
-    """
+    """The comparison at the entry ``index``. ``agreed`` is the majority's hash, or None."""
 
     index: int
     log_time: int
@@ -71,11 +63,11 @@ class StateCheckResult:
 
     @property
     def differs(self) -> bool:
-        """Whether the consistency check found replicas with different data hashes."""
+        """Whether any hashes differ."""
         return bool(self.differing)
 
     def describe(self) -> str:
-        """Return a one-line summary of this consistency check's result, for operators.
+        """Return a one-line summary for operators.
 
         >>> StateCheckResult(7, 0, 0xAB, (3,), ()).describe()
         'entry 7: the state of replica 3 differs from the majority (00000000000000ab)'
@@ -99,8 +91,7 @@ class StateCheckResult:
 def compare_hashes(
     configuration: Configuration, index: int, log_time: int, hashes: dict[ReplicaId, int]
 ) -> StateCheckResult:
-    """Compare `hashes`, which the replicas computed over their data at the log index `index`.
-    Return the majority's hash and the replicas that differ.
+    """Return the majority's hash at the entry `index`, and the replicas that differ.
 
     >>> trio = Configuration.initial((11, 22, 33))
     >>> compare_hashes(trio, 7, 0, {1: 5, 2: 5, 3: 5}).differs
@@ -113,7 +104,11 @@ def compare_hashes(
     holders: defaultdict[int, set[ReplicaId]] = defaultdict(set)
     for replica, state_hash in hashes.items():
         holders[state_hash].add(replica)
-    agreed = next((h for h, group in holders.items() if has_majority(configuration, group)), None)
+    agreed = None
+    for state_hash, replicas in holders.items():
+        if has_majority(configuration, replicas):
+            agreed = state_hash
+            break
     differing: Collection[ReplicaId] = ()
     if agreed is not None:
         differing = hashes.keys() - holders[agreed]
@@ -131,17 +126,16 @@ def _names(replicas: tuple[ReplicaId, ...]) -> str:
 
 
 class StateCheck:
-    """Runs one replica's part of the consistency check, which compares hashes of the replicas'
-    data. It also keeps the result of the last check.
+    """One replica's part of the check.
 
-    A Raft group runs one check at a time:
+    A group runs one check at a time:
 
     1. The leader appends a ``hash_state`` entry to the log. It does so on an operator's request,
        and every ``state_hash_interval_ms`` if there were commands since the last check.
     2. Each replica applies the log up to that entry, takes a snapshot of its data, and then resumes
        applying. All replicas therefore hash the data at the same log index.
-    3. Each replica hashes its snapshot, a few rows per timer tick (see ``state_hash.py``). It sends
-       the hash to the leader, several times in case a message is lost.
+    3. Each replica hashes its snapshot, a few rows per tick (see ``state_hash.py``). It sends the
+       hash to the leader, several times in case a message is lost.
     4. The leader compares the hashes once it has its own and all connected members have responded
        or timed out. The hash that a majority of voters computed is considered correct.
     5. A replica with a different hash discards its data and requests a copy from the leader. If the
@@ -161,23 +155,17 @@ class StateCheck:
         self._lose_state = lose_state
         self._config = config
         self._due_index: int | None = None
-        """The log index at which this replica must hash its data for a consistency check. None if
-        no check is waiting to start.
-        """
+        """The entry whose state must be hashed next, or None."""
         self._hasher: StateHasher | None = None
         self._own: StateHash | None = None
         self._own_ticks = 0
-        """The number of ticks since this replica finished hashing its data for a consistency
-        check.
-        """
+        """The ticks since this replica finished its hash."""
         self._hash_ticks = 0
         """Ticks spent on computing the hash."""
         self._entry = (0, 0)
-        """The index and timestamp of the log entry that started the latest consistency check."""
+        """The index and log time of the entry that started the latest check."""
         self._hashes: dict[ReplicaId, int] = {}
-        """On the leader: the hash that each follower computed over its data, by replica id. Only
-        the hashes of the most recently reported consistency check are kept.
-        """
+        """On the leader: the followers' hashes for the entry ``_hashes_index``."""
         self._hashes_index = 0
         self._format = 1
         """The hash format to request. Older releases ignore a request for a newer one."""
@@ -187,18 +175,14 @@ class StateCheck:
         self.index = 0
         """The entry at which this replica has last started a check."""
         self.last_result: StateCheckResult | None = None
-        """On the leader: the result of the latest completed consistency check."""
+        """On the leader: the result of the latest completed check."""
         self.agreed_at = (0, 0)
-        """The log index and timestamp of the latest consistency check in which a majority of the
-        voters had identical data.
-        """
+        """The index and log time of the latest check in which a majority agreed."""
 
     # --- On every replica ---
 
     def applied(self, entry: Entry, *, hash_due: bool) -> None:
-        """Record that the log entry `entry` was applied. `hash_due` means that the entry tells all
-        replicas to hash their data for a consistency check.
-        """
+        """Record that `entry` was applied. `hash_due` means that it starts a check."""
         if entry.level >= FORMAT_3_LEVEL:
             self._format = HASH_FORMAT
         if hash_due:
@@ -212,9 +196,7 @@ class StateCheck:
 
     @property
     def pauses_applying(self) -> bool:
-        """Whether the replica must stop applying log entries for a consistency check. The pause
-        lasts until ``start_hashing`` has taken a snapshot of the data to hash.
-        """
+        """Whether applying must wait until ``start_hashing`` has taken its snapshot."""
         return self._due_index is not None
 
     def start_hashing(self, engine: Engine, space: int) -> None:
@@ -229,9 +211,7 @@ class StateCheck:
             self._hash_ticks = 0
 
     def tick(self, connected: Collection[NodeId], outbox: Outbox) -> None:
-        """Advance the consistency check. Hash some more of this replica's rows, and report the hash
-        to the leader when it is complete. Propose a new check if one is due.
-        """
+        """Hash more rows, report a complete hash, and propose a new check if one is due."""
         if self._hasher is not None:
             self._hash_ticks += 1
             state_hash = self._hasher.advance(self._config.state_hash_slice_rows)
@@ -246,10 +226,7 @@ class StateCheck:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether the consistency check, which compares hashes of the replicas' data, needs timer
-        ticks. It does while a check is proposed or running, and while this replica's hash may have
-        to be resent to the leader.
-        """
+        """Whether a check is proposed or running, or the hash may have to be resent."""
         is_reporting = self._own is not None and self._own_ticks < RESENDS * RESEND_TICKS
         return is_reporting or self._hasher is not None or self._proposed_ticks > 0
 
@@ -283,7 +260,7 @@ class StateCheck:
         return own is not None and own.index == message.index and own.hash != message.hash
 
     def reset(self) -> None:
-        """Discard the hash of this replica's data, because that data was replaced or lost."""
+        """Discard this replica's hash, because its state was replaced or lost."""
         self._stop_hashing()
         self._due_index = self._own = None
 
@@ -295,9 +272,7 @@ class StateCheck:
     # --- On the leader ---
 
     def lose_leadership(self) -> None:
-        """Discard the followers' data hashes and the result of the last consistency check, because
-        this replica is no longer the leader.
-        """
+        """Discard the followers' hashes and the last result."""
         self._hashes.clear()
         self._hashes_index = 0
         self._wanted = False
@@ -318,13 +293,11 @@ class StateCheck:
         )
 
     def request(self) -> None:
-        """Request a check that all replicas hold the same data, on behalf of an operator."""
+        """Start a check soon, on behalf of an operator."""
         self._wanted = True
 
     def receive(self, source: ReplicaId, message: StateHash, outbox: Outbox) -> None:
-        """Record the hash that the replica `source` computed over its data. Hashes from earlier
-        consistency checks are ignored.
-        """
+        """Record the hash of `source`, unless it is of an earlier check."""
         if not self._replica.is_leader or message.index < self._hashes_index:
             return
         if message.index > self._hashes_index:
@@ -387,10 +360,11 @@ class StateCheck:
 
     @property
     def _is_in_progress(self) -> bool:
-        """Whether a consistency check has started on this replica and has no result yet."""
+        """Whether a check has started on this replica and has no result yet."""
         if self._due_index is not None or self._hasher is not None:
             return True
-        own, result = self._own, self.last_result
+        own = self._own
+        result = self.last_result
         return own is not None and (result is None or result.index < own.index)
 
     def _is_due(self, log_time: int) -> bool:

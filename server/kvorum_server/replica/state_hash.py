@@ -3,10 +3,9 @@
 The hash covers the storage rows that must be equal on all replicas, which are called *shared* rows.
 Compacted history is not shared, because each replica deletes it at its own pace.
 
-Each shared row gets a 64-bit BLAKE2b hash of its table, key, key length and value. The first four
-bytes of the storage key are left out, because this prefix differs between nodes. The result is the
-sum of the row hashes modulo 2^64, so it is independent of row order. Two different states have the
-same hash with probability 2^-64.
+Each shared row gets a 64-bit BLAKE2b hash of its table, key, key length and value. The space is
+left out, because it differs between nodes. The result is the sum of the row hashes modulo 2^64, so
+it is independent of row order. Two different states have the same hash with probability 2^-64.
 """
 
 from collections.abc import Iterator
@@ -111,22 +110,17 @@ class StateHasher:
     __slots__ = ("_rows", "_sum", "_view", "index")
 
     def __init__(self, *, index: int, view: EngineSnapshot, space: int) -> None:
-        """Prepare to hash a replica's data as of the log entry at `index`. `view` is a storage
-        snapshot taken after that entry was applied.
-
-        `space` is the number that prefixes the replica's keys in the storage engine.
-        """
+        """Prepare to hash `space` in `view`, a snapshot of the state at the entry `index`."""
         self.index = index
         self._view = view
         self._rows = _marked_rows(view, space)
         self._sum = 0
 
     def advance(self, rows_max: int) -> int | None:
-        """Hash about `rows_max` more storage rows; large rows count as several. Return the hash of
-        the replica's data when it is complete, otherwise None.
-        """
+        """Hash about `rows_max` rows; large rows count as several. Return the hash at the end."""
         total = self._sum
-        budget, time_slice = rows_max, TimeSlice(self._view.clock)
+        budget = rows_max
+        time_slice = TimeSlice(self._view.clock)
         for key, value, is_shared in self._rows:
             if is_shared:
                 total += row_hash(key[SPACE_BYTES:], value)
@@ -138,5 +132,5 @@ class StateHasher:
         return total % MODULUS
 
     def close(self) -> None:
-        """Release the storage snapshot that was being hashed. Calling this again does nothing."""
+        """Release the view. This is idempotent."""
         self._view.close()

@@ -1,8 +1,6 @@
-"""Records when client requests arrive, start to be processed, are synced to disk and are committed.
-These times are used only for metrics.
+"""Records when requests reach each stage, only for metrics.
 
-A *moment* is a time in seconds on the node's monotonic clock. Everything that the node processes in
-one iteration of its main loop gets the same moment.
+A *moment* is a monotonic time in seconds. Everything in one turn gets the same moment.
 """
 
 from collections import deque
@@ -28,9 +26,7 @@ def errors_in(results: list[bytes]) -> int:
 
 
 class LogTimings:
-    """Records when a leader's log entries were synced to its disk and when they were committed, for
-    latency metrics.
-    """
+    """The moments at which a leader's entries became durable and committed."""
 
     __slots__ = ("_committed", "_durable")
 
@@ -43,23 +39,18 @@ class LogTimings:
         self._durable.append((index, moment))
 
     def committed(self, index: int, moment: float) -> None:
-        """Record, for latency metrics, that the Raft log was committed up to `index` at the time
-        `moment`.
-        """
+        """Record that the log is committed up to `index`."""
         self._committed.append((index, moment))
 
     def of(self, index: int) -> tuple[float, float]:
-        """Return the time at which the log entry at `index` was synced to disk, and the time at
-        which it was committed. A time that has not been recorded is returned as 0.
+        """Return when the entry `index` became durable and committed, or 0 if that is unknown.
 
         Each call discards the times of earlier entries, so `index` must not decrease between calls.
         """
         return _moment_of(self._durable, index), _moment_of(self._committed, index)
 
     def forget(self) -> None:
-        """Discard the recorded times at which log entries were synced and committed. Call this when
-        the replica loses leadership.
-        """
+        """Discard all moments, after losing leadership."""
         self._durable.clear()
         self._committed.clear()
 
@@ -71,11 +62,7 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 
 
 class ServedRequests:
-    """Counts completed requests, and records their timing for latency metrics.
-
-    Requests with the same Raft group, operation and arrival time are combined into one timing
-    sample.
-    """
+    """Combines the requests with the same group, operation and arrival time into one sample."""
 
     __slots__ = ("_of",)
 
@@ -90,9 +77,7 @@ class ServedRequests:
         results: list[bytes],
         moments: Moments,
     ) -> None:
-        """Add the client commands of one log entry to the request metrics. A command whose result
-        is an error is also counted as failed.
-        """
+        """Count the commands of one client in one entry."""
         if operations.count(operations[0]) == len(operations):  # the usual case
             served = self._served(group, operations[0], submissions[0], moments)
             served.count += len(operations)
@@ -106,15 +91,12 @@ class ServedRequests:
     def count_query(
         self, group: GroupId, query: Query, arrived_at: float, allowed_at: float, *, refused: bool
     ) -> None:
-        """Add a completed read request to the request metrics.
-
-        `arrived_at` is the time at which the request arrived. `allowed_at` is the time at which the
-        replica was known to be up to date enough to serve the request.
-        """
+        """Count a query. At `allowed_at`, the replica was known to be recent enough for it."""
         operation = query.WhichOneof("query") or ""
         served = self._served(group, operation, query, (arrived_at, arrived_at, 0.0, allowed_at))
         served.count += 1
-        served.refused += refused
+        if refused:
+            served.refused += 1
 
     def _served(
         self,
@@ -131,7 +113,5 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Return the counts and timings of all requests that this object has recorded, for metrics.
-        The records are in order of creation, and are not cleared.
-        """
+        """Return the samples in order of creation, without clearing them."""
         return list(self._of.values())
