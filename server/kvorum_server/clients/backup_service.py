@@ -40,15 +40,14 @@ BUSY_RETRY_MS = 10_000
 
 
 class BackupService:
-    """Serves the ``Cluster.Backup`` RPC, which streams the data of one partition to a client. Runs
-    on the node's event loop.
+    """Serves ``Cluster.Backup`` on the event loop.
 
     The constructor takes these callbacks:
 
     - `header` returns the backup header that describes the cluster, or None if the node has not
       joined a cluster.
     - `view` returns a read-only snapshot of a partition, or None if this node has no usable replica
-      of it. It is never called while the node is processing a batch of events.
+      of it. It is never called during a turn.
     - `complete` is called with the partition's number when the client confirms that it has saved
       the backup. If no confirmation is expected, it is called when all data has been sent.
     - `fail` stops the node after an unexpected exception.
@@ -143,11 +142,7 @@ class BackupService:
         )
 
     async def _open(self, parsed: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
-        """Open a snapshot of the Raft group that a backup request names. Return (backup header,
-        snapshot), or an Error.
-
-        First wait until this node has reached the request's minimum revision.
-        """
+        """Return the header and a view, once this node has reached the requested revision."""
         if self._streams > self._config.backup_streams_max:
             return Error(
                 code=BUSY,
@@ -158,7 +153,8 @@ class BackupService:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._config.snapshot_timeout_ticks * self._config.tick_ms / 1000
         while True:
-            header, view = self._header(), self._view(parsed.group)
+            header = self._header()
+            view = self._view(parsed.group)
             if header is None:
                 return Error(
                     code=UNAVAILABLE,
@@ -170,6 +166,7 @@ class BackupService:
                     message=f"this node holds no data of group {parsed.group} to back up; ask "
                     "another node",
                 )
+            # A large delete runs in several steps, and the state between them must not be read.
             if view.saved.revision >= parsed.revision_min and not view.is_sweeping:
                 return header, view
             view.close()
@@ -182,9 +179,7 @@ class BackupService:
             await asyncio.sleep(self._config.tick_ms / 1000)
 
     async def _write(self, context: ServicerContext, chunk: BackupChunk) -> None:
-        """Send one chunk of backup data to the client. Raise TimeoutError if the client has stopped
-        reading.
-        """
+        """Send `chunk`. Raise TimeoutError if the client has stopped reading."""
         if error := self._recheck(context):
             await context.abort(status_of(error), error.message)
         async with asyncio.timeout(UNREAD_SECONDS_MAX):

@@ -64,7 +64,8 @@ class ClientCalls:
             wakeup = Wakeup(stream)
             stream.receive(request)
             replies: list[Reply] = []
-            missing, size = stream.requests, 0
+            missing = stream.requests
+            size = 0
             while missing and size <= stream.bytes_max and await wakeup.is_due():
                 size += stream.waiting_bytes
                 gathered = stream.take()
@@ -85,8 +86,8 @@ class ClientCalls:
             stream.end()
 
     async def _reject(self, error: BadFrame | TooManyStreams, context: ServicerContext) -> NoReturn:
-        is_full = isinstance(error, TooManyStreams)
-        if is_full:
+        code = Status.INVALID_ARGUMENT
+        if isinstance(error, TooManyStreams):
             self._rejections.add(Limit.CLIENT_STREAMS)
-        code = Status.RESOURCE_EXHAUSTED if is_full else Status.INVALID_ARGUMENT
+            code = Status.RESOURCE_EXHAUSTED
         await context.abort(code, str(error))

@@ -35,21 +35,13 @@ CONGESTION_DIVISOR = 4
 """A client is congested when its outbox exceeds its limit divided by this number."""
 
 CALLERS_KEPT = 1000
-"""The number of closed streams for which a node remembers the client's address and credentials.
-
-The audit log needs them for requests that finish after their stream has closed.
-"""
+"""The closed streams whose callers are kept, for the audit records of their last requests."""
 
 NEVER = 1 << 64
-"""A timestamp that is later than any real one. It is the next expiry time while no login token is
-due to expire.
-"""
+"""The next expiry while no stream has a token."""
 
 NO_VERSION = -1
-"""A placeholder version of the partition table, for a client that has not been sent the table yet.
-
-The value is negative because 0 is a real version: that of a node without a cluster.
-"""
+"""The table version of a client that has no table. 0 is that of a node without a cluster."""
 
 
 class BadFrame(ValueError):
@@ -61,11 +53,7 @@ class TooManyStreams(Exception):
 
 
 class ClientStreams:
-    """The open streams between this node and its clients.
-
-    `hello` is a callback that returns the handshake message for clients. That message identifies
-    the cluster and this node, and contains the partition table.
-    """
+    """The open client streams of a node. `hello` returns the node's current hello."""
 
     def __init__(
         self,
@@ -86,16 +74,10 @@ class ClientStreams:
             bytes_max=config.replies_bytes_max,
             connection_bytes_max=config.client_outbox_bytes_max // CONGESTION_DIVISOR,
         )
-        """The memory budget for unsent replies to ordinary gRPC calls.
-
-        These replies and the replies on kvorum's own client streams together count toward the
-        option ``replies_bytes_max``.
-        """
+        """The budget of ``replies_bytes_max``, which gRPC replies share with these streams."""
         self._last_number = 0
         self._greeted: dict[int, int | None] = {}
-        """Maps the id of each stream that has completed its handshake to the numeric id of its
-        user. The user id is None if auth is disabled.
-        """
+        """The user number, or None without auth, of each stream whose hello has arrived."""
         self._by_user: Counter[int | None] = Counter()
         self._callers: dict[int, RemoteCaller] = {}
         self._disconnected: deque[int] = deque()
@@ -103,27 +85,23 @@ class ClientStreams:
         self._next_expiry = NEVER
 
     def __len__(self) -> int:
-        """Return the number of streams on which the client has sent its handshake message."""
+        """Return the number of streams whose hello has arrived."""
         return len(self._greeted)
 
     def open(self, caller: RemoteCaller) -> int:
-        """Register a new client stream, and return the stream's id. `caller` holds the client's
-        address and credentials.
-        """
+        """Register a stream of `caller`, and return its id."""
         self._last_number += 1
         self._callers[self._last_number] = caller
         return self._last_number
 
     def caller_of(self, number: int) -> RemoteCaller | None:
-        """Return the address and credentials of a stream's client. `number` is the stream's id.
-
-        A closed stream is remembered for a while; after that, the result is None.
-        """
+        """Return the caller of the stream `number`, or None if it was closed long ago."""
         return self._callers.get(number)
 
     def accounts_changed(self) -> bool:
         """Return whether the users, roles or auth state have changed since the last call."""
-        before, self._checked_version = self._checked_version, self.access.version
+        before = self._checked_version
+        self._checked_version = self.access.version
         return before != self._checked_version
 
     def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
@@ -179,9 +157,7 @@ class ClientStreams:
         self._by_user[user] += 1
 
     def close(self, number: int) -> None:
-        """Unregister a client stream, and have the node release the resources that it holds for
-        that stream.
-        """
+        """Unregister a stream, and have the replicas release its queries and watches."""
         if number in self._greeted:
             user = self._greeted.pop(number)
             self._by_user[user] -= 1
@@ -194,9 +170,7 @@ class ClientStreams:
         self.post(Disconnected(number))
 
     def check_hello(self, frame: ClientFrame | WatchFrame) -> None:
-        """Validate the handshake message in `frame`, the first frame that a client sends on a
-        stream. Raise BadFrame if that message is missing or invalid.
-        """
+        """Raise BadFrame unless `frame`, the first of its stream, has a valid hello."""
         if not frame.HasField("hello"):
             raise BadFrame("the first frame of a stream must carry a hello (the handshake message)")
         if frame.hello.wire_version != WIRE_VERSION:
@@ -237,30 +211,23 @@ class ClientStream(QueuedStream[Item]):
         self.number = streams.open(caller)
         self._caller = caller
         self.identity: Identity | None = None
-        """The user that was authenticated when the client opened this stream, or None if auth was
-        disabled at that time.
-        """
+        """The user at the time of the hello, or None if auth was disabled."""
         self.auth_error: Error | None = None
-        """The error with which the node ended the stream because its authentication became invalid.
-        """
+        """The error with which the stream ended because its credentials became invalid."""
         self.bytes_max = streams.config.client_outbox_bytes_max
         """The maximum size of the client's outbox."""
         self._streams = streams
         self._is_congested = False
         self._sent_version: int | None = None
-        """The version of the partition table (the map from keys to nodes) that was last sent to
-        this client. None until the client's handshake message has arrived.
-        """
+        """The version of the partition table that the client has, or None before its hello."""
 
     @property
     def is_greeted(self) -> bool:
-        """Whether the client has sent its handshake message on this stream."""
+        """Whether the client's hello has arrived."""
         return self._sent_version is not None
 
     def revalidate(self) -> None:
-        """Authenticate this stream's client again after the users, roles or auth settings have
-        changed. End the stream if its login token or its user is no longer valid.
-        """
+        """End the stream if a change of the accounts has invalidated its token or its user."""
         if not self.is_greeted:
             return
         if self.identity is not None:
@@ -283,17 +250,13 @@ class ClientStream(QueuedStream[Item]):
             self._streams.expire_at(self.number, end, self._check_token)
 
     def _ask_to_reconnect(self, reason: str) -> None:
-        """End the stream with UNAVAILABLE, so that the client reconnects and is authenticated
-        again.
-        """
+        """End the stream with UNAVAILABLE, so that the client reconnects and logs in again."""
         self.identity = None
         self.auth_error = Error(code=UNAVAILABLE, message=reason)
         self.close()
 
     def greet(self, frame: ClientFrame | WatchFrame) -> None:
-        """Validate the handshake message in the client's first `frame`, and schedule the reply.
-        Raise BadFrame if it is invalid, or TooManyStreams if a connection limit is reached.
-        """
+        """Accept the hello in `frame`. Raise BadFrame or TooManyStreams."""
         self._streams.check_hello(frame)
         found = self._streams.access.identify(self._caller.names.user, self._caller.token)
         self._streams.greet(self.number, None if isinstance(found, Error) else found)
@@ -306,10 +269,7 @@ class ClientStream(QueuedStream[Item]):
         self.request_write()
 
     def take_changed_hello(self) -> ServerHello | None:
-        """Return a new handshake message for the client if the partition table has changed since
-        the last one; otherwise None. The message has the cluster id, the node's identity and that
-        table.
-        """
+        """Return the node's hello if the client lacks the current partition table, or None."""
         hello = self._streams.hello()
         if self._sent_version == hello.table.version:
             return None
@@ -323,23 +283,19 @@ class ClientStream(QueuedStream[Item]):
         return own
 
     def check_backlog(self, bytes_max: int) -> None:
-        """Pause this client's queries and watches if its send queue holds more than `bytes_max`
-        bytes.
-        """
+        """Pause the client's queries and watches if more than `bytes_max` bytes are queued."""
         if self.waiting_bytes > bytes_max and not self._is_congested:
             self._is_congested = True
             self._streams.post(BackpressureOn(self.number))
 
     def written(self) -> None:
-        """Resume this client's queries and watches if a full send queue had paused them. Call this
-        once the queued data has been sent.
-        """
+        """Resume the client's queries and watches, because the queued data has been sent."""
         if self._is_congested:
             self._is_congested = False
             self._streams.post(BackpressureOff(self.number))
 
     def end(self) -> None:
-        """Remove this stream from the node's open client streams, and release its resources."""
+        """Unregister the stream."""
         self._streams.close(self.number)
 
 

@@ -14,9 +14,7 @@ SERVICE = "grpc.health.v1.Health"
 
 
 class HealthService:
-    """The standard gRPC health service. It reports the same status for the whole node (the empty
-    service name) and for each service name in `services`.
-    """
+    """Reports the same status for the whole node (the empty name) and for each of `services`."""
 
     def __init__(self, services: Sequence[str]) -> None:
         self._services = ("", *services)
@@ -26,18 +24,15 @@ class HealthService:
         """Makes the node call :meth:`set_serving` now."""
 
     def set_serving(self, is_serving: bool) -> None:
-        """Set the gRPC health status to SERVING or NOT_SERVING, and notify open ``Health.Watch``
-        calls. Do nothing after :meth:`stop`.
-        """
+        """Set the status and notify the watches. Do nothing after :meth:`stop`."""
         if is_serving != self._is_serving and not self._is_stopping:
             self._is_serving = is_serving
             self._notify()
 
     def stop(self) -> None:
-        """Set the health status to NOT_SERVING permanently. Each open ``Watch`` call sends this
-        status and then ends.
-        """
-        self._is_serving, self._is_stopping = False, True
+        """Set NOT_SERVING permanently. Each watch sends this status and then ends."""
+        self._is_serving = False
+        self._is_stopping = True
         self._notify()
 
     def _notify(self) -> None:
@@ -45,15 +40,16 @@ class HealthService:
         self._changed = asyncio.Event()
 
     def _response(self, service: str) -> bytes:
-        known = HealthCheckResponse
-        status = known.SERVING if self._is_serving else known.NOT_SERVING
-        response = known(status=status if service in self._services else known.SERVICE_UNKNOWN)
-        return bytes(response.SerializeToString())
+        if service not in self._services:
+            status = HealthCheckResponse.SERVICE_UNKNOWN
+        elif self._is_serving:
+            status = HealthCheckResponse.SERVING
+        else:
+            status = HealthCheckResponse.NOT_SERVING
+        return bytes(HealthCheckResponse(status=status).SerializeToString())
 
     async def check(self, request: bytes, context: ServicerContext) -> bytes:
-        """Return the health status of the requested service (``Health.Check``). Fail the call with
-        NOT_FOUND if the service is unknown.
-        """
+        """Serve ``Health.Check``. An unknown service is NOT_FOUND."""
         service = await _service_in(request, context)
         if service not in self._services:
             await context.abort(
@@ -67,20 +63,24 @@ class HealthService:
         hand, because older releases of grpcio-health-checking lack its message type.
         """
         self.refresh()
+        # Field 1 is a map. In each of its entries, field 1 is the name, and field 2 (tag 0x12) is
+        # the response, which has two bytes.
         return b"".join(
             _first_field(_first_field(name.encode()) + b"\x12\x02" + self._response(name))
             for name in self._services
         )
 
     async def watch(self, request: bytes, context: ServicerContext) -> None:
-        """Stream the health status of the requested service, first now and then on each change,
-        until the node stops (``Health.Watch``).
-        """
-        service, sent = await _service_in(request, context), None
+        """Serve ``Health.Watch``: send the status now and on each change, until the node stops."""
+        service = await _service_in(request, context)
+        sent = None
         self.refresh()
         while True:
-            changed, is_last = self._changed, self._is_stopping
-            if sent != (response := self._response(service)):
+            # Read both before the write, so that a change during the write is not missed.
+            changed = self._changed
+            is_last = self._is_stopping
+            response = self._response(service)
+            if response != sent:
                 sent = response
                 await context.write(response)
             if is_last:

@@ -4,10 +4,10 @@ The hello contains the cluster id, the node's identity and the partition table, 
 replicas and the leader of each partition. Every node knows the replicas of all partitions, but
 knows the leader only of those that it has a replica of.
 
-The node checks periodically whether the partitions, the members or the feature level (the cluster's
-data format version) have changed. If so, it increments the version of the partition table and sends
-a new hello to its clients. Every reply frame carries that version too. Versions are local to a
-process and cannot be compared between nodes.
+The node checks periodically whether the partitions, the members or the feature level have changed.
+If so, it increments the version of the partition table and sends a new hello to its clients. Every
+reply frame carries that version too. Versions are local to a process and cannot be compared between
+nodes.
 """
 
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello
@@ -18,7 +18,7 @@ from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId
 
 
 class HelloCache:
-    """Caches the cluster id, node identity and partition table that are sent to clients."""
+    """The current ``hello`` of a node."""
 
     def __init__(self, manager: ReplicaManager, name: str, request_bytes_max: int) -> None:
         self._manager = manager
@@ -29,9 +29,7 @@ class HelloCache:
         self.refresh()
 
     def refresh(self) -> bool:
-        """Update the cached cluster information that is sent to clients. Return whether the catalog
-        (the cluster's metadata) or the leader of any Raft group has changed.
-        """
+        """Update ``hello``. Return whether the catalog or the leader of any group has changed."""
         manager = self._manager
         bootstrap = manager.bootstrap
         if bootstrap is None:
@@ -72,12 +70,15 @@ class HelloCache:
         return True
 
     def _partition(self, number: int, partitions: int, addresses: dict[NodeId, str]) -> Partition:
-        directory, group = self._manager.directory, number + 1
+        directory = self._manager.directory
+        group = number + 1
         tokens = TokenRange.of_partition(number, partitions)
         return Partition(
             group=group,
             token_first=tokens.first,
             token_last=tokens.last,
             leader=addresses.get(directory.leader_of(group) or 0, ""),
-            replicas=[addresses[one] for one in directory.holders(group) if one in addresses],
+            replicas=[
+                addresses[holder] for holder in directory.holders(group) if holder in addresses
+            ],
         )

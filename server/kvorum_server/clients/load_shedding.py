@@ -30,9 +30,7 @@ from typing import TypeAlias
 from kvorum_server.replica.batching import retry_after_ms
 
 Connection: TypeAlias = int | str
-"""The type of a client connection's id: an integer for a stream of kvorum's own protocol, or a
-string for a gRPC connection.
-"""
+"""An integer for a stream of kvorum's own protocol, or a string for a gRPC connection."""
 
 
 class InFlight:
@@ -43,17 +41,14 @@ class InFlight:
         self.size_bytes = 0
 
     def shrink(self, requests: int) -> None:
-        """Reduce the number of in-flight requests by `requests`. Reduce their total size in the
-        same proportion, because the sizes of single requests are not tracked.
-        """
+        """Remove `requests` requests of average size."""
         assert requests <= self.requests, "more replies than requests in flight"
         self.size_bytes -= self.size_bytes * requests // self.requests
         self.requests -= requests
 
 
 class FairShareLimiter:
-    """Limits the number and total size of the requests in flight on one node. Under load, each
-    client connection gets an equal share of the limits.
+    """The limits of one node.
 
     >>> shares = FairShareLimiter(requests_max=100, bytes_max=10_000)
     >>> [shares.take(1, 20, 200) for _ in range(4)]
@@ -72,9 +67,7 @@ class FairShareLimiter:
     def take(
         self, connection: Connection, requests: int, size_bytes: int, *, urgent: bool = False
     ) -> bool:
-        """Count new requests of `connection` as in flight, and return True. If the limit on
-        requests in flight does not allow them, count nothing and return False.
-        """
+        """Count new requests of `connection` as in flight, or return False if they do not fit."""
         if not self._has_capacity(connection, requests, size_bytes) and not (
             urgent and self._has_urgent_capacity(requests, size_bytes)
         ):
@@ -82,9 +75,9 @@ class FairShareLimiter:
         usage = self._usage_by_connection.get(connection)
         if usage is None:
             usage = self._usage_by_connection[connection] = InFlight()
-        for one in (usage, self._total):
-            one.requests += requests
-            one.size_bytes += size_bytes
+        for counter in (usage, self._total):
+            counter.requests += requests
+            counter.size_bytes += size_bytes
         return True
 
     def _has_capacity(self, connection: Connection, requests: int, size_bytes: int) -> bool:
@@ -103,9 +96,6 @@ class FairShareLimiter:
         )
 
     def _has_urgent_capacity(self, requests: int, size_bytes: int) -> bool:
-        """Return whether urgent requests (lease renewals) can be admitted. Their limit is twice
-        that of other requests.
-        """
         total = self._total
         return (
             total.requests + requests <= 2 * self._requests_max
@@ -113,9 +103,7 @@ class FairShareLimiter:
         )
 
     def release(self, connection: Connection, requests: int) -> None:
-        """Record that some in-flight requests of `connection` were answered; `requests` is their
-        number. Do nothing if :meth:`forget` has already removed the connection.
-        """
+        """Count `requests` requests of `connection` as answered, unless it was forgotten."""
         usage = self._usage_by_connection.get(connection)
         if usage is None:
             return
@@ -128,9 +116,7 @@ class FairShareLimiter:
             self._rejected.shrink(min(requests, self._rejected.requests))
 
     def forget(self, connection: Connection) -> None:
-        """Stop counting the requests of the closed `connection` towards the limit on requests in
-        flight.
-        """
+        """Stop counting the requests of a closed `connection`."""
         usage = self._usage_by_connection.pop(connection, None)
         if usage is not None:
             self._release(usage.requests, usage.size_bytes)
@@ -145,11 +131,7 @@ class FairShareLimiter:
             self._rejected = InFlight()
 
     def reject(self, requests: int, size_bytes: int) -> int:
-        """Record requests that the node rejected because of overload. Return how many milliseconds
-        the client should wait before it retries.
-
-        `requests` is their number, and `size_bytes` is their total size.
-        """
+        """Add rejected requests to the backlog, and return the retry delay in milliseconds."""
         self._rejected.requests += requests
         self._rejected.size_bytes += size_bytes
         return retry_after_ms(

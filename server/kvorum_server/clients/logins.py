@@ -73,14 +73,10 @@ class Logins:
         self._pending: dict[tuple[str, Attempt], asyncio.Task[bool]] = {}
         self._waiting: Counter[Attempt] = Counter()
         self._latest: dict[str, asyncio.Task[bool]] = {}
-        """Maps each client IP address (or IPv6 network) to the task of its newest unfinished
-        password check.
-        """
+        """The newest unfinished check of each source: an IP address or an IPv6 network."""
         self._secret = secrets.token_bytes(32)
         self._known: OrderedDict[Attempt, bool] = OrderedDict()
-        """A cache of password checks, oldest first. It maps each login attempt (a user name and
-        hashes of the stored and the given password) to whether the password was correct.
-        """
+        """Whether the password of each checked attempt was correct, oldest first."""
         self._dummy_hash: PasswordHash | None = None
 
     @property
@@ -89,9 +85,7 @@ class Logins:
         return self._access.config.token_lifetime_ms // 1000
 
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
-        """Verify the user name and password in `request`, and return an auth token with its
-        lifetime (``Auth.Login``).
-        """
+        """Serve ``Auth.Login``."""
         try:
             parsed = LoginRequest.FromString(request)
         except DecodeError:
@@ -108,16 +102,15 @@ class Logins:
         return LoginResponse(token=token, seconds=seconds).SerializeToString()
 
     async def who_am_i(self, request: bytes, context: ServicerContext) -> bytes:
-        """Return the caller's user name, roles and authentication method, and whether auth is
-        enabled (``Auth.WhoAmI``).
-        """
+        """Serve ``Auth.WhoAmI``."""
         try:
             parsed = WhoAmIRequest.FromString(request)
         except DecodeError:
             await context.abort(
                 Status.INVALID_ARGUMENT, "the request is not a valid WhoAmIRequest message"
             )
-        enabled, caller = self._access.is_enforced, context.caller
+        enabled = self._access.is_enforced
+        caller = context.caller
         try:
             name, method = self._user_of(caller) if enabled else await self._preview(parsed, caller)
         except LoginRejected as rejection:
@@ -129,9 +122,8 @@ class Logins:
         return response.SerializeToString()
 
     def _user_of(self, caller: RemoteCaller) -> tuple[str, str]:
-        """Return the caller's user name and authentication method ("token", "password" or
-        "certificate"). Both are empty for an anonymous caller. Raise LoginRejected if the caller's
-        credentials are invalid or cannot be checked.
+        """Return the caller's user and authentication method, both empty if it is anonymous. Raise
+        LoginRejected if its credentials are invalid or cannot be checked.
         """
         identity = self._access.identify(caller.names.user, caller.token)
         if isinstance(identity, Error) and identity.code == UNAUTHENTICATED and not caller.token:
@@ -153,9 +145,7 @@ class Logins:
         return identity.name, "password" if identity.password_version else "certificate"
 
     async def _preview(self, parsed: WhoAmIRequest, caller: RemoteCaller) -> tuple[str, str]:
-        """Return the caller's user name and authentication method while auth is disabled. The
-        result shows which user the caller's credentials will identify once auth is enabled.
-        """
+        """While auth is disabled, return what :meth:`_user_of` will return once it is enabled."""
         if parsed.HasField("login"):
             check_encrypted(caller)
             identity = await self._verify(parsed.login.user, parsed.login.password, caller.host)
@@ -190,20 +180,14 @@ class Logins:
         return self._access.is_confirmed_since(since)
 
     def issue(self, identity: Identity, *, is_renewable: bool = False) -> str:
-        """Return a signed login token for a user who is already authenticated. Raise LoginRejected
-        if this node has no key for signing tokens.
-        """
+        """Return a token for an authenticated user. Raise LoginRejected without a signing key."""
         # The signing key was available before the password check, but may have been replaced since
         # then, for example after a cluster recovery.
         self._check_key()
         return self._access.issue(identity, self.token_seconds, is_renewable=is_renewable)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """Log in the client `caller` with the user name `name` and `password`. Return a copy of
-        `caller` that has a new login token.
-
-        Raise LoginRejected if the login fails. If auth is disabled, return `caller` unchanged.
-        """
+        """Return `caller` with a new token if auth is enabled. Raise LoginRejected."""
         if not self._access.is_enforced:
             return caller
         return dataclasses.replace(
@@ -211,10 +195,7 @@ class Logins:
         )
 
     async def check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
-        """Verify the `password` of the user `name`, record the attempt in the audit log, and return
-        the user's identity. Raise LoginRejected if the password is wrong or a login is not possible
-        now.
-        """
+        """Verify and audit a login, and return the user's identity. Raise LoginRejected."""
         try:
             identity = await self._check(name, password, caller)
         except LoginRejected as rejection:
@@ -256,9 +237,11 @@ class Logins:
     async def _verify(self, name: str, password: str, host: str) -> Identity:
         """Return the identity of the user `name`, or raise LoginRejected."""
         # The cache and the pending checks keep these strings. Truncated, they are still invalid.
-        name, password = name[: NAME_BYTES_MAX + 1], password[: PASSWORD_BYTES_MAX + 1]
+        name = name[: NAME_BYTES_MAX + 1]
+        password = password[: PASSWORD_BYTES_MAX + 1]
         access = self._access
-        user, arrived_at = access.user(name), access.next_tick_at
+        user = access.user(name)
+        arrived_at = access.next_tick_at
         is_correct = await self._matches(name, user, password, host)
         if not is_correct:
             # Clients do not retry a wrong password, so rule out that it is only new to this node.
@@ -278,7 +261,8 @@ class Logins:
         self._check_delay(host)
         source = source_of(host)
         digest = hmac.digest(self._secret, password.encode("utf-8", "surrogateescape"), "sha256")
-        attempt = name, b"" if user is None else user.password.hash, digest
+        stored_hash = b"" if user is None else user.password.hash
+        attempt = (name, stored_hash, digest)
         # Attempts from one address are checked in order. Skip the cache while an earlier attempt is
         # pending, because its failure may force this attempt to wait.
         if source not in self._latest and attempt in self._known:
@@ -313,9 +297,7 @@ class Logins:
         password: str,
         host: str,
     ) -> bool:
-        """Return whether `password` is correct for `user`. Raise LoginRejected if the client
-        address `host` has had too many failed logins.
-        """
+        """Return whether `password` is correct. Raise LoginRejected if `host` must wait."""
         # Wait for the preceding password check from the same address. If that password was wrong,
         # the address may have reached its limit of failed logins.
         if previous is not None:
@@ -365,9 +347,7 @@ def _unconfirmed() -> LoginRejected:
 
 
 def check_encrypted(caller: RemoteCaller) -> None:
-    """Raise LoginRejected if the client's connection is unsafe for passwords, because it is neither
-    encrypted with TLS nor local.
-    """
+    """Raise LoginRejected if the connection is unsafe for passwords: neither TLS nor local."""
     if not (caller.is_encrypted or caller.is_local):
         raise LoginRejected(
             Status.FAILED_PRECONDITION,

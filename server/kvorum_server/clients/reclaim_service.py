@@ -54,7 +54,8 @@ class ReclaimService:
                 progress.bytes_now = self._disk_bytes()
                 if work.done():
                     held = self._engine.stats().disk_bytes - self._engine.data_size().file_bytes
-                    progress.done, progress.error = True, work.result()
+                    progress.done = True
+                    progress.error = work.result()
                     progress.bytes_held = max(0, held)
                 await context.write(progress.SerializeToString())
         finally:

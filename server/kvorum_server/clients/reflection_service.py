@@ -27,9 +27,7 @@ class ReflectionService:
         self._servicer: Any = ReflectionServicer([*services, *SERVICES])
 
     async def serve(self, context: ServicerContext) -> None:
-        """Answer each request of a gRPC reflection stream (``ServerReflectionInfo``) with the
-        requested service names or protobuf descriptors.
-        """
+        """Serve ``ServerReflectionInfo``."""
         while isinstance(message := await context.read(), bytes):
             if len(message) > REQUEST_BYTES_MAX:
                 reason = f"a reflection request has at most {REQUEST_BYTES_MAX} bytes"
@@ -46,9 +44,7 @@ class ReflectionService:
 
 
 def _register_v1() -> None:
-    """Register the protobuf schema of ``grpc.reflection.v1``, so that clients can query it through
-    reflection. The grpcio-reflection package includes only v1alpha.
-    """
+    """Register the schema of v1, because the grpcio-reflection package includes only v1alpha."""
     pool = descriptor_pool.Default()
     try:
         pool.FindServiceByName(SERVICES[0])

@@ -67,10 +67,13 @@ class RelayService:
         self._tls_policy = tls_policy
         self._dialler = dialler
         self._rejections = rejections
-        self._files, self._files_max = 0, FileBudget.of(clients.config).relays
+        self._files = 0
+        self._files_max = FileBudget.of(clients.config).relays
 
     async def _relay(self, context: ServicerContext) -> None:
-        request, caller = await _read_request(context, RelayRequest), context.caller
+        """Serve a client's call here if it names this node, or else through the named member."""
+        request = await _read_request(context, RelayRequest)
+        caller = context.caller
         hello = self._clients.hello()
         if request.address and request.address == hello.address:
             await self._serve(context, request.method, caller)
@@ -131,7 +134,9 @@ class RelayService:
             await asyncio.shield(asyncio.gather(member.close(), *copies, return_exceptions=True))
 
     async def _accept(self, context: ServicerContext) -> None:
-        call, relay = await _read_request(context, RelayedCall), context.caller
+        """Serve a call that another node relays, with the credentials of its client."""
+        call = await _read_request(context, RelayedCall)
+        relay = context.caller
         members = [name for name, _ in self._directory.addresses().values()]
         is_certified = relay.names.node in members
         is_foreign = call.cluster_id != self._clients.hello().cluster_id

@@ -52,9 +52,7 @@ class RequestStream(ClientStream[Reply]):
         """The number of requests received."""
 
     def receive(self, data: bytes) -> None:
-        """Decode a frame from the client, and submit the commands and queries in the frame to this
-        node. Raise BadFrame if the frame is invalid.
-        """
+        """Submit the requests in the frame `data`. Raise BadFrame if it is invalid."""
         check_size(data)
         try:
             frame = ClientFrame.FromString(data)
@@ -63,7 +61,8 @@ class RequestStream(ClientStream[Reply]):
         if not self.is_greeted:
             self.greet(frame)
         check_length(len(frame.proposals) + len(frame.inquiries), "batches")
-        proposals, inquiries = frame.proposals[:], frame.inquiries[:]
+        proposals = frame.proposals[:]
+        inquiries = frame.inquiries[:]
         lengths = [len(part.ids) for part in proposals + inquiries]
         count = sum(lengths)
         check_length(max(lengths, default=0), "requests in one batch")
@@ -72,16 +71,12 @@ class RequestStream(ClientStream[Reply]):
         self._sessions.submit(self, proposals, inquiries, len(data) // max(1, count))
 
     def receive_end(self) -> None:
-        """Record that the client has finished sending (a half-close). The stream closes once the
-        replies to all its requests have been queued.
-        """
+        """Handle a half-close: the stream closes once all its replies have been queued."""
         self._is_half_closed = True
         self._close_when_answered()
 
     def answer(self, reply: Reply) -> None:
-        """Queue `reply` for the client. Close the stream if the size of the unsent replies exceeds
-        the ``client_outbox_bytes_max`` option.
-        """
+        """Queue `reply`. Close the stream if that exceeds ``client_outbox_bytes_max``."""
         self.put(reply, sum(map(len, reply.results)) + RESULT_OVERHEAD_BYTES * len(reply.ids))
         if self.waiting_bytes > self.bytes_max:
             self.is_cut_off = True
@@ -135,9 +130,7 @@ class RequestStream(ClientStream[Reply]):
 
 
 class RequestStreams:
-    """All streams on which clients send commands and queries to this node. `is_flooded` is a
-    callback that returns whether the node is overloaded.
-    """
+    """All request streams of a node. `is_flooded` returns whether its inbox is full."""
 
     def __init__(self, streams: ClientStreams, is_flooded: Callable[[], bool]) -> None:
         config = streams.config
@@ -156,17 +149,13 @@ class RequestStreams:
         """The number of requests answered since startup."""
 
     def open(self, caller: RemoteCaller) -> RequestStream:
-        """Create and register a stream for one client's commands and queries."""
+        """Create and register a stream of `caller`."""
         stream = RequestStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
 
     def subscribe(self, caller: RemoteCaller, deliver: Callable[[Reply], None]) -> int:
-        """Register a client that runs inside the server process, and return a stream id for its
-        calls to :meth:`query`.
-
-        The replies are passed directly to the `deliver` callback, without a queue.
-        """
+        """Return a stream id for a client inside this process. `deliver` receives its replies."""
         number = self._streams.open(caller)
         self._subscribers[number] = deliver
         return number
@@ -178,9 +167,7 @@ class RequestStreams:
         self._streams.close(number)
 
     def forget(self, number: int) -> None:
-        """Unregister a closed stream, and stop counting its requests as in flight. `number` is the
-        stream's id.
-        """
+        """Unregister the closed stream `number`, and stop counting its requests."""
         del self._open[number]
         self._shares.forget(number)
 
@@ -195,7 +182,7 @@ class RequestStreams:
         return self._shares.requests
 
     def unanswered_count(self, number: int) -> int:
-        """Return the number of unanswered requests on one stream. `number` is the stream's id."""
+        """Return the requests in flight on the stream `number`."""
         return self._shares.held(number)
 
     def deliver(self, reply: Reply) -> None:
@@ -242,36 +229,40 @@ class RequestStreams:
         stream: RequestStream,
         proposals: list[Proposal],
         inquiries: list[Inquiry],
-        each_bytes: int,
+        mean_bytes: int,
     ) -> None:
         """Pass a client's batches to the node, or reply BUSY. Raise BadFrame if a command batch has
         no ids, or a query batch lacks exactly one id per query.
         """
-        number, identity = stream.number, stream.identity
+        number = stream.number
+        identity = stream.identity
         for proposal in proposals:
             ids = tuple(proposal.ids[:])
             if not ids:
                 raise BadFrame(
                     "a batch of commands has no request ids; send one id for each command"
                 )
-            commands, urgent = proposal.commands, proposal.urgent
-            proposed = Proposed(number, proposal.group, ids, commands, urgent, identity)
-            if not self.propose(proposed, len(ids) * each_bytes):
-                self._reject_busy(stream, proposal.group, ids, each_bytes)
+            proposed = Proposed(
+                number, proposal.group, ids, proposal.commands, proposal.urgent, identity
+            )
+            if not self.propose(proposed, len(ids) * mean_bytes):
+                self._reject_busy(stream, proposal.group, ids, mean_bytes)
         for inquiry in inquiries:
-            ids, queries = tuple(inquiry.ids[:]), inquiry.queries
+            ids = tuple(inquiry.ids[:])
+            queries = inquiry.queries
             if len(ids) != len(queries):
                 raise BadFrame(
                     f"a batch has {len(queries)} queries but {len(ids)} request ids; send one id "
                     "for each query"
                 )
             queried = Queried(number, inquiry.group, ids, tuple(queries[:]), identity)
-            if ids and not self.query(queried, len(ids) * each_bytes):
-                self._reject_busy(stream, inquiry.group, ids, each_bytes)
+            if ids and not self.query(queried, len(ids) * mean_bytes):
+                self._reject_busy(stream, inquiry.group, ids, mean_bytes)
 
     def propose(self, proposed: Proposed, size_bytes: int) -> bool:
         """Pass client commands to this node's replicas. Return False if the node is overloaded."""
-        number, count = proposed.connection, len(proposed.ids)
+        number = proposed.connection
+        count = len(proposed.ids)
         if proposed.urgent:
             is_admitted = self._shares.take(number, count, size_bytes, urgent=True)
         else:
@@ -297,17 +288,15 @@ class RequestStreams:
         return self._shares.take(number, count, size_bytes)
 
     def _reject_busy(
-        self, stream: RequestStream, group: int, ids: tuple[int, ...], each_bytes: int
+        self, stream: RequestStream, group: int, ids: tuple[int, ...], mean_bytes: int
     ) -> None:
-        pause_ms = self._shares.reject(len(ids), len(ids) * each_bytes)
+        pause_ms = self._shares.reject(len(ids), len(ids) * mean_bytes)
         results = [busy_result(pause_ms)] * len(ids)
         stream.answer(Reply(stream.number, group, list(ids), results, 0, 0, 0))
 
 
 def _in_frames(replies: list[Reply]) -> Iterator[list[Reply]]:
-    """Split `replies` into lists that each fit in one stream message (a frame). Divide a reply if
-    its results do not fit in one.
-    """
+    """Split `replies` into frames, dividing a reply whose results do not fit in one."""
     frame: list[Reply] = []
     size = 0
     for reply in replies:
@@ -315,8 +304,12 @@ def _in_frames(replies: list[Reply]) -> Iterator[list[Reply]]:
         for end, result in enumerate(reply.results):
             added = len(result) + RESULT_OVERHEAD_BYTES
             if size and size + added > FRAME_BYTES_MAX:
-                yield [*frame, _part(reply, begin, end)] if end > begin else frame
-                frame, size, begin = [], 0, end
+                if end > begin:
+                    frame.append(_part(reply, begin, end))
+                yield frame
+                frame = []
+                size = 0
+                begin = end
             size += added
         frame.append(_part(reply, begin, len(reply.results)))
     yield frame

@@ -1,6 +1,6 @@
 """Serves the streams on which clients receive watch events. This module does no I/O itself.
 
-One stream carries all watches of a client, across Raft groups. Events are sent in messages of about
+One stream carries all watches of a client, across groups. Events are sent in messages of about
 FRAME_BYTES_MAX bytes. Each message is built only after the previous one is written. An event that
 is queued for many watches is therefore encoded and kept in memory only once.
 
@@ -28,9 +28,7 @@ from kvorum_server.events import Watched, WatchesRequested
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 OVERHEAD_BYTES = 16
-"""The estimated number of bytes that a response message needs per watch, in addition to the encoded
-events of that watch.
-"""
+"""An estimate of a frame's bytes per watch, in addition to the encoded events."""
 
 
 class WatchStream(ClientStream[Watched]):
@@ -46,10 +44,7 @@ class WatchStream(ClientStream[Watched]):
         self._newest = 0
 
     def receive(self, data: bytes) -> None:
-        """Decode the client's frame `data`, and pass its watch requests to this node as a
-        WatchesRequested event. Raise BadFrame if the frame is invalid, or TooManyStreams if a new
-        stream exceeds a connection limit.
-        """
+        """Post the watch requests in the frame `data`. Raise BadFrame or TooManyStreams."""
         check_size(data)
         try:
             frame = WatchFrame.FromString(data)
@@ -78,23 +73,18 @@ class WatchStream(ClientStream[Watched]):
         )
 
     def receive_end(self) -> None:
-        """Do nothing when the client finishes sending (a half-close), so that its watches continue.
-        ``grpcurl`` half-closes right after its request.
-        """
+        """Ignore a half-close, which ``grpcurl`` sends right after its request."""
 
     def frames(self) -> Iterator[bytes]:
-        """Return the queued watch events as encoded frames. If the cluster information has changed
-        since it was last sent, the first frame includes it.
-        """
-        waiting, first = self.take(), EncodedWatchedFrame()
+        """Return the queued events as frames. The first includes the hello if that has changed."""
+        waiting = self.take()
+        first = EncodedWatchedFrame()
         if (hello := self.take_changed_hello()) is not None:
             first.hello.CopyFrom(hello)
         return frames_of(waiting, first)
 
     def end(self) -> None:
-        """Remove this closed watch stream from the node's open streams, and release its
-        resources.
-        """
+        """Unregister the stream, which ends its watches."""
         self._all.forget(self.number)
         super().end()
 
@@ -107,9 +97,7 @@ class WatchStreams:
         self._open: dict[int, WatchStream] = {}
         self._subscribers: dict[int, Callable[[Watched], None]] = {}
         self.revalidate_subscribers: Callable[[], None] = lambda: None
-        """A callback that is called after user accounts have changed. It checks the credentials for
-        the watches that run inside the server process, such as those of the gRPC gateway.
-        """
+        """Rechecks the credentials of the clients inside this process, such as the gateway."""
 
     def open(self, caller: RemoteCaller) -> WatchStream:
         """Create and register a stream that carries one client's watches."""
@@ -139,11 +127,7 @@ class WatchStreams:
         return number
 
     def request_progress(self, number: int, group: int) -> None:
-        """Ask this node to send a progress notification for a subscriber's watches on the Raft
-        group `group`.
-
-        `number` is the id that :meth:`subscribe` returned to that subscriber.
-        """
+        """Request a progress notification for the watches of the subscriber `number` on `group`."""
         self._streams.post(WatchesRequested(number, (), (), (group,)))
 
     def unsubscribe(self, number: int) -> None:
@@ -162,13 +146,11 @@ class WatchStreams:
         self.revalidate_subscribers()
 
     def forget(self, number: int) -> None:
-        """Unregister a closed watch stream. `number` is the stream's id."""
+        """Unregister the closed stream `number`."""
         del self._open[number]
 
     def deliver(self, watched: Watched) -> None:
-        """Pass a batch of watch events, progress notifications and errors to the client that it is
-        addressed to. Drop the batch if that client's stream or subscription is closed.
-        """
+        """Pass `watched` to its stream or subscriber, or drop it if that is closed."""
         stream = self._open.get(watched.connection)
         if stream is not None:
             stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
@@ -179,17 +161,14 @@ class WatchStreams:
 
 
 def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterator[bytes]:
-    """Yield serialized frames of bounded size that contain the watch events, errors and progress
-    notifications in `waiting`.
-
-    The data is appended to the frame `first` until that frame is full, and then to new frames.
-    """
+    """Yield the output in `waiting` as frames of bounded size, starting with the frame `first`."""
     frame, size = first, 0
     for watched in waiting:
         for watch, events in watched.events:
             if size + len(events) > FRAME_BYTES_MAX:
                 yield frame.SerializeToString()
                 frame, size = EncodedWatchedFrame(), 0
+            # Concatenated protobuf messages merge, so the events need not be encoded again.
             frame.events.append(EncodedWatchEvents(watch=watch).SerializeToString() + events)
             size += len(events) + OVERHEAD_BYTES
         for watch, error in watched.ended:
