@@ -26,7 +26,7 @@ class ArchiveReports:
         self._prefix = table_prefix(space, Table.ARCHIVE)
         rows = overlay.scan(self._prefix, table_end(space, Table.ARCHIVE))
         reports = [RecordArchive.FromString(row) for _, row in rows]
-        self.by_location: dict[str, RecordArchive] = {one.location: one for one in reports}
+        self.by_location: dict[str, RecordArchive] = {report.location: report for report in reports}
 
     def problem(self, command: RecordArchive, level: int) -> str | None:
         """Return why `command` must be rejected, or None."""
@@ -43,15 +43,17 @@ class ArchiveReports:
             return f"the report has {command.ByteSize()} bytes; the limit is {REPORT_BYTES_MAX}"
         if command.location and not command.time_us and command.location not in self.by_location:
             known = ", ".join(location or "an unnamed one" for location in sorted(self.by_location))
-            return f"the cluster has no report of the archive {command.location}; " + (
+            remedy = (
                 f"give one of its archives ({known}), or none for all" if known else "it has none"
             )
+            return f"the cluster has no report of the archive {command.location}; {remedy}"
         return None
 
     def record(self, command: RecordArchive, level: int, log_time: int) -> None:
         """Apply a `command` that has no `problem`."""
         location = command.location if level >= ARCHIVE_REPORTS_LEVEL else UNNAMED
         if not command.time_us:
+            # A command without a time deletes one report, or without a location all of them.
             for retired in [location] if location else list(self.by_location):
                 self._delete(retired)
             return
@@ -69,7 +71,8 @@ class ArchiveReports:
                 self._delete(UNNAMED)
             _add_findings(report, command, self.by_location.get(location, command))
         if location not in self.by_location and len(self.by_location) >= ARCHIVES_MAX:
-            self._delete(min((one.log_time, name) for name, one in self.by_location.items())[1])
+            _, oldest = min((known.log_time, name) for name, known in self.by_location.items())
+            self._delete(oldest)
         self.by_location[location] = report
         row = report.SerializeToString(deterministic=True)
         self._overlay.put(self._prefix + location.encode(), row)
@@ -84,7 +87,8 @@ def _add_findings(report: RecordArchive, command: RecordArchive, previous: Recor
     oldest_us = command.time_us - command.keep_us
     source = command if command.damage else previous
     if source.damage and source.damage_us > oldest_us:
-        report.damage, report.damage_us = source.damage, source.damage_us
+        report.damage = source.damage
+        report.damage_us = source.damage_us
     source = command if command.gap_end_us else previous
     if source.gap_end_us > oldest_us:
         report.gap_start_us, report.gap_end_us = source.gap_start_us, source.gap_end_us

@@ -84,8 +84,9 @@ def make_bootstrap(
 
 def initial_replicas(config: Config, nodes: int) -> int:
     """Return the replicas per partition of a new cluster with `nodes` nodes."""
-    default = default_replicas(nodes=nodes, partitions=config.partitions)
-    return min(config.replicas, nodes) or default
+    if config.replicas:
+        return min(config.replicas, nodes)
+    return default_replicas(nodes=nodes, partitions=config.partitions)
 
 
 def catalog_voters(replicas: int, level: int) -> int:
@@ -94,8 +95,7 @@ def catalog_voters(replicas: int, level: int) -> int:
 
 
 def common_level(hellos: Iterable[PeerHello]) -> int:
-    """Return the highest feature level (version of the replicated formats) that all initial nodes
-    support and allow.
+    """Return the highest feature level that all initial nodes support and allow.
 
     >>> common_level([PeerHello(supported_level=5), PeerHello(supported_level=4)])
     4
@@ -150,8 +150,7 @@ def ignored_settings(
 
 
 def bootstrap_error(bootstrap: Bootstrap, protocols: Collection[str]) -> str | None:
-    """Return why `bootstrap` is invalid, or None. It is the record of the cluster's initial members
-    and settings, as received from a peer.
+    """Return why a peer's `bootstrap` is invalid, or None.
 
     >>> bootstrap_error(Bootstrap(partitions=1, replicas=2), ["raft"])
     'it has an invalid combination of 0 nodes, 2 replicas and 1 partitions'
@@ -172,9 +171,7 @@ def bootstrap_error(bootstrap: Bootstrap, protocols: Collection[str]) -> str | N
 
 
 def choices_of(bootstrap: Bootstrap) -> dict[str, str]:
-    """Return the values of the options ``consensus`` and ``write_quorum`` with which the cluster
-    was created, as strings by option name.
-    """
+    """Return the cluster's ``consensus`` and ``write_quorum``, as strings by option name."""
     return {"consensus": bootstrap.protocol, "write_quorum": str(bootstrap.write_quorum)}
 
 

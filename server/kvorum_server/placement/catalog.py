@@ -11,7 +11,7 @@ import struct
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from kvorum_proto.agreement import write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupHeader
@@ -72,7 +72,7 @@ from kvorum_server.state_machine import (
     DeferredRequest,
     MachineStatus,
     RunningScan,
-    parse_batch,
+    commands_in,
 )
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import MetaRow, Table, rows_format, table_end, table_prefix
@@ -93,7 +93,6 @@ TOKEN_SWEEP_MS = 60_000
 
 
 _COMMANDS_WITH_ADDRESS = ("set_member", "add_member", "replace_member", "join_member")
-"""The types of the commands that must include a node's name and address."""
 
 _USER_COMMANDS = frozenset(
     field.name
@@ -104,9 +103,7 @@ _USER_COMMANDS = frozenset(
 
 
 class CatalogMachine:
-    """The replicated state machine of the catalog (group 0), which holds the cluster's members,
-    replica assignments and user accounts.
-    """
+    """Implements ``StateMachine``. The whole state is also kept in memory."""
 
     def __init__(
         self,
@@ -150,39 +147,34 @@ class CatalogMachine:
         self.effort = 0
         self.unfinished: Sequence[Submission] = ()
         self.hash_due = False
-        """Whether the last applied log entry starts a consistency check, in which all replicas hash
-        their data and compare the results.
-        """
         self._meta, self._level, self.roster, self.accounts = self._load()
         self.backups = self._load_backups()
         """The Unix time of each partition's last backup."""
         self.archives = ArchiveReports(space, overlay)
         self._restored_versions = {
-            one.number: one.password_version for one in bootstrap.users.users
+            user.number: user.password_version for user in bootstrap.users.users
         }
-        # The flag is not stored. A new key is a change of the accounts, so none has followed a
-        # password change that is still the last change.
+        # The flag is not stored, so derive it (see `_change_users`). Setting a key raises the
+        # version of the accounts. If a password still has that version, no new key has followed it.
         self._must_replace_key = any(
-            one.password_version == self.accounts.version <= self._restored_versions[one.number]
-            for one in self.accounts.users.values()
-            if one.number in self._restored_versions
+            user.password_version == self.accounts.version <= self._restored_versions[user.number]
+            for user in self.accounts.users.values()
+            if user.number in self._restored_versions
         )
         """Whether the key that signs login tokens must be replaced, because tokens that were issued
         before a password change could otherwise remain valid.
         """
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the commands that must wait for locked keys. The list is always
-        empty, because the catalog (the metadata group) has no locks.
-        """
+        """Return [], because the catalog has no locks."""
         return []
 
     def lease_keys(self, _: int) -> int:
-        """Return 0, because the catalog (the metadata group) has no leases."""
+        """Return 0, because the catalog has no leases."""
         return 0
 
     def keys_of_lease(self, _: int) -> Iterable[bytes]:
-        """Return no keys, because the catalog (the metadata group) has no leases."""
+        """Return no keys, because the catalog has no leases."""
         return ()
 
     def admit(self, submission: Submission) -> Error | None:
@@ -194,39 +186,39 @@ class CatalogMachine:
                 message=f"the request has {submission.ByteSize()} bytes, which exceeds "
                 f"request_bytes_max ({limit})",
             )
-        arm = submission.WhichOneof("command")
-        if arm is None:
+        kind = submission.WhichOneof("command")
+        if kind is None:
             return Error(code=ErrorCode.MALFORMED, message="the request contains no command")
-        if arm not in CATALOG_COMMANDS and arm != "hash_state":
-            return _invalid(f"{arm} is a command of a partition, not of the catalog (group 0)")
-        if arm == "recover_cluster":
+        if kind not in CATALOG_COMMANDS and kind != "hash_state":
+            return _invalid(f"{kind} is a command of a partition, not of the catalog (group 0)")
+        if kind == "recover_cluster":
             return _invalid(
                 "recover_cluster can only be run by `kvorum-server recover` on a stopped node"
             )
-        if arm in ("record_backup", "renew_tokens"):
-            return _invalid(f"{arm} is internal; only cluster nodes may send it")
+        if kind in ("record_backup", "renew_tokens"):
+            return _invalid(f"{kind} is internal; only cluster nodes may send it")
         if submission.session or submission.HasField("request"):
             return _invalid(
                 "a command for the catalog (group 0) must not have a session or request id; it "
                 "is safe to retry without one"
             )
-        if arm in _COMMANDS_WITH_ADDRESS:
-            command = getattr(submission, arm)
+        if kind in _COMMANDS_WITH_ADDRESS:
+            command = getattr(submission, kind)
             if not command.name or not command.address:
                 return _invalid("the command must specify the member's name and address")
-        if arm in ("set_member", "join_member") and not getattr(submission, arm).identity:
+        if kind in ("set_member", "join_member") and not getattr(submission, kind).identity:
             return _invalid("the command lacks the member's node identity, which must not be 0")
-        if arm == "remove_member":
+        if kind == "remove_member":
             return self._admit_removal(submission.remove_member.name)
-        if arm == "raise_limits":
+        if kind == "raise_limits":
             limits = submission.raise_limits.limits
             problem = self._limits_problem(limits) or node_problem(self.config, limits)
             return _invalid(problem) if problem else None
-        if arm == "record_archive":
+        if kind == "record_archive":
             return self._check_archive(submission.record_archive)
-        if arm == "set_replicas":
+        if kind == "set_replicas":
             return self._admit_replicas(submission.set_replicas.replicas)
-        return self._admit_user_command(submission) if arm in _USER_COMMANDS else None
+        return self._admit_user_command(submission) if kind in _USER_COMMANDS else None
 
     def _admit_user_command(self, submission: Submission) -> Error | None:
         if submission.HasField("set_token_key"):
@@ -287,15 +279,17 @@ class CatalogMachine:
                 f"this cluster has {self._level}; upgrade all nodes, then run "
                 f"'kvorum cluster level {REPLICAS_LEVEL}'"
             )
-        quorum, protocol = self._bootstrap.write_quorum, self._bootstrap.protocol
-        if write_quorum_problem(quorum, replicas=replicas, protocol=protocol):
+        quorum = self._bootstrap.write_quorum
+        if write_quorum_problem(quorum, replicas=replicas, protocol=self._bootstrap.protocol):
             return _invalid(
                 f"replicas is {replicas}, but the cluster's write quorum of {quorum} requires "
                 f"{'exactly' if quorum == 1 else 'at least'} {quorum}; only a restore can change "
                 "the write quorum"
             )
+        if replicas >= self.replicas:
+            return None
         # The remaining replicas might otherwise be those on the failed nodes.
-        for member in self.roster.eligible() if replicas < self.replicas else ():
+        for member in self.roster.eligible():
             if not self._is_reachable(member.identity):
                 return _invalid(
                     f"cannot lower the number of replicas while {member.name} is unreachable; "
@@ -328,7 +322,7 @@ class CatalogMachine:
             self._delete_expired_tokens(entry.stamp)
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
-                submissions = _parse(entry.payload)
+                submissions = commands_in(entry.payload)
             for submission in submissions:
                 error = self._execute(submission, entry.index, entry.stamp)
                 result = Result(error=error) if error is not None else Result()
@@ -340,36 +334,34 @@ class CatalogMachine:
         return results
 
     def _execute(self, submission: Submission, index: int, log_time: int) -> Error | None:
-        """Apply one command from the Raft log to the cluster's metadata. Return an Error if the
-        command is rejected, or None on success.
-        """
+        """Apply one command, and return an Error if it is rejected."""
         if submission.session:
             return Error(
                 code=ErrorCode.SESSION_EXPIRED,
                 message="commands that change cluster metadata (group 0) cannot use a client "
                 "session; nothing was applied, so send the command again without a session",
             )
-        arm = submission.WhichOneof("command")
-        if arm == "hash_state":
+        kind = submission.WhichOneof("command")
+        if kind == "hash_state":
             self.hash_due = 0 < submission.hash_state.format <= HASH_FORMAT
             return None
-        if arm == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
+        if kind == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
             self._record_backup(submission.record_backup)
             return None
-        if arm == "renew_tokens" and self._level >= TOKEN_RENEWAL_LEVEL:
+        if kind == "renew_tokens" and self._level >= TOKEN_RENEWAL_LEVEL:
             self._renew_tokens(submission.renew_tokens.renewals)
             return None
-        if arm not in CATALOG_COMMANDS or arm in ("record_backup", "renew_tokens"):
+        if kind not in CATALOG_COMMANDS or kind in ("record_backup", "renew_tokens"):
             return Error(
                 code=ErrorCode.MALFORMED,
                 message="the request is not a supported command for changing the cluster's "
                 "metadata (group 0); check that the client and all nodes run the same version",
             )
-        if arm == "raise_limits":
+        if kind == "raise_limits":
             return self._raise_limits(submission.raise_limits.limits)
-        if arm == "record_archive":
+        if kind == "record_archive":
             return self._record_archive(submission.record_archive, log_time)
-        if arm in _USER_COMMANDS:
+        if kind in _USER_COMMANDS:
             return self._change_users(submission, index)
         before = dict(self._rows(self.roster))
         try:
@@ -443,9 +435,7 @@ class CatalogMachine:
 
     @property
     def needs_token_key(self) -> bool:
-        """Whether the leader should generate a new secret key for signing login tokens, because
-        users exist but no key does, or because the current key must be replaced.
-        """
+        """Whether users exist without a signing key, or the key must be replaced."""
         has_no_key = bool(self.accounts.users) and not self.accounts.state.token_key
         return has_no_key or self._must_replace_key
 
@@ -472,9 +462,7 @@ class CatalogMachine:
                 self._overlay.put(self._key(table, name.encode()), row)
 
     def _change(self, submission: Submission, index: int) -> None:
-        """Apply a command that changes the members, the placements or the feature level. Raise
-        CatalogRejection if the change is not allowed in the cluster's current state.
-        """
+        """Apply a change of the members, placements or feature level. Raise CatalogRejection."""
         roster = self.roster
         match submission.WhichOneof("command"):
             case "set_member":
@@ -511,9 +499,6 @@ class CatalogMachine:
         return f"{name} does not support level {self._level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
-        """Apply a SetMember command, which updates a cluster member's name, address, zone, weight
-        and newest supported data format version.
-        """
         member = self.roster.members.get(described.identity)
         if member is None:
             raise CatalogRejection(
@@ -534,11 +519,6 @@ class CatalogMachine:
         member.weight = described.weight
 
     def _raise_level(self, command: RaiseLevel) -> None:
-        """Raise the cluster's feature level (the version of the replicated formats) if every member
-        supports the new level. Otherwise raise CatalogRejection.
-
-        A request for the current level or a lower one changes nothing.
-        """
         # Never lower the level. The log may already contain entries in the current level's formats,
         # which older releases cannot apply.
         if command.level < self._level:
@@ -550,7 +530,6 @@ class CatalogMachine:
                 )
         self._level = command.level
         self._overlay.put(self._level_key, _LEVEL.pack(command.level))
-        return
 
     # --- Read ---
 
@@ -558,14 +537,15 @@ class CatalogMachine:
         """Run a query on the members, the users or the backup header."""
         result = Result()
         if query.HasField("backup_header"):
-            users, limits = self.accounts.to_backup(), limits_of(self.config)
+            users = self.accounts.to_backup()
+            limits = limits_of(self.config)
             header = BackupHeader(level=self._level, settings=limits, users=users)
             return Result(backup_header=header.SerializeToString(deterministic=True))
         if query.HasField("users"):
             result.users.enabled = self.accounts.enabled
             result.users.roles.extend(role for _, role in sorted(self.accounts.roles.items()))
             revoked = sorted(self.accounts.revoked_certificates.items())
-            result.users.revoked_certificates.extend(one for _, one in revoked)
+            result.users.revoked_certificates.extend(certificate for _, certificate in revoked)
             for _, user in sorted(self.accounts.users.items()):
                 shown = result.users.users.add()
                 shown.CopyFrom(user)
@@ -585,7 +565,9 @@ class CatalogMachine:
         result.members.replicas = self.replicas
         result.members.members.extend(self.members())
         result.members.expected.extend(expected for _, expected in sorted(roster.expected.items()))
-        result.members.placements.extend(p for _, p in sorted(roster.placements.items()))
+        result.members.placements.extend(
+            placement for _, placement in sorted(roster.placements.items())
+        )
         result.members.reports.extend(report for _, report in sorted(roster.reports.items()))
         return result
 
@@ -594,16 +576,12 @@ class CatalogMachine:
         return [self.roster.members[identity] for identity in sorted(self.roster.members)]
 
     def placement(self, group: GroupId) -> Placement:
-        """Return the nodes that are assigned to hold the replicas of the Raft group `group`. The
-        group's actual membership may lag behind this assignment.
-        """
+        """Return the placement of `group`."""
         return self.roster.placements[group]
 
     @property
     def level(self) -> int:
-        """The cluster's feature level: the version of the replicated formats that leaders use in
-        new log entries.
-        """
+        """The cluster's feature level."""
         return self._level
 
     @property
@@ -615,9 +593,8 @@ class CatalogMachine:
 
     def maintenance(self, log_time: int) -> list[Submission]:
         """Return a no-op that persists the log time, if one is due and auth is enabled."""
-        # Login tokens expire by the cluster's clock, which is stored only as the timestamp of the
-        # last log entry. That timestamp must be recent: the clock resumes from it after a cluster
-        # restart, and `kvorum-server token` uses it to compute a token's expiry time.
+        # Tokens expire by log time, so the last entry must be recent: the time resumes from it
+        # after a cluster restart, and `kvorum-server token` uses it to compute a token's expiry.
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             return [Submission(raise_level=RaiseLevel(level=self._level))]
         return []
@@ -625,9 +602,7 @@ class CatalogMachine:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return an empty tuple, because the catalog (the metadata group) never sends requests to
-        other Raft groups. Partitions use this method to finish cross-partition transactions.
-        """
+        """Return (), because the catalog takes no part in transactions."""
         return ()
 
     def prefetch(self, requests: Sequence[Submission | Query]) -> None:
@@ -637,15 +612,11 @@ class CatalogMachine:
         """Do nothing, because the catalog applies each entry in one step."""
 
     def collect_garbage(self) -> bool:
-        """Return False, because the catalog (the metadata group) keeps no old versions to
-        delete.
-        """
+        """Return False, because the catalog keeps no old versions to delete."""
         return False
 
     def status(self) -> MachineStatus:
-        """Return the status of the catalog (the metadata group). It has no revisions, sessions or
-        leases.
-        """
+        """Return the status, which has no revisions, sessions or leases."""
         return MachineStatus(
             applied_index=self._meta.index,
             applied_term=self._meta.term,
@@ -657,7 +628,7 @@ class CatalogMachine:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the cluster's metadata in memory differs from that in storage."""
+        """Raise AssertionError if the state in memory differs from its rows."""
         meta, level, roster, accounts = self._load()
         assert meta == self._meta, "the meta row is stale"
         assert level == self._level, "the level differs from its row"
@@ -677,26 +648,24 @@ class CatalogMachine:
         return table_prefix(self._space, table) + suffix
 
     def _rows(self, roster: Roster) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the (key, value) pairs that store `roster`, the cluster's member list and replica
-        assignments.
-        """
-        tables: list[tuple[Table, list[tuple[bytes, Message]]]] = [
-            (Table.MEMBER, [(_IDENTITY.pack(i), m) for i, m in roster.members.items()]),
-            (Table.EXPECTED_MEMBER, [(n.encode(), e) for n, e in roster.expected.items()]),
-            (Table.REMOVED_MEMBER, [(_IDENTITY.pack(i), m) for i, m in roster.removed.items()]),
-            (Table.PLACEMENT, [(_GROUP.pack(g), p) for g, p in roster.placements.items()]),
-            (Table.REPORT, [(_GROUP.pack(g), r) for g, r in roster.reports.items()]),
-        ]
-        for table, rows in tables:
-            for suffix, message in rows:
-                yield self._key(table, suffix), message.SerializeToString(deterministic=True)
+        """Yield the (key, value) pairs that store `roster`."""
+
+        def row(table: Table, suffix: bytes, message: Message) -> tuple[bytes, bytes]:
+            return self._key(table, suffix), message.SerializeToString(deterministic=True)
+
+        for identity, member in roster.members.items():
+            yield row(Table.MEMBER, _IDENTITY.pack(identity), member)
+        for name, expected in roster.expected.items():
+            yield row(Table.EXPECTED_MEMBER, name.encode(), expected)
+        for identity, member in roster.removed.items():
+            yield row(Table.REMOVED_MEMBER, _IDENTITY.pack(identity), member)
+        for group, placement in roster.placements.items():
+            yield row(Table.PLACEMENT, _GROUP.pack(group), placement)
+        for group, report in roster.reports.items():
+            yield row(Table.REPORT, _GROUP.pack(group), report)
 
     def _write(self, before: dict[bytes, bytes], after: dict[bytes, bytes]) -> None:
-        """Write the new and changed rows of the cluster's metadata to storage, and delete the rows
-        that were removed.
-
-        `before` holds the old rows, and `after` holds the new ones.
-        """
+        """Replace the rows `before` with `after`, writing only the differences."""
         for key in before.keys() - after.keys():
             self._overlay.delete(key)
         for key, row in after.items():
@@ -704,7 +673,6 @@ class CatalogMachine:
                 self._overlay.put(key, row)
 
     def _load(self) -> tuple[MetaRow, int, Roster, AccountTable]:
-        """Load the cluster's metadata (members, replica placement, accounts) from storage."""
         row = self._overlay.get(self._meta_key)
         assert row is not None, "the meta row is missing"
         meta = MetaRow.decode(self._space, row)
@@ -734,13 +702,16 @@ class CatalogMachine:
         for row in self._scan(Table.AUTH):
             accounts.state = AuthState.FromString(row)
         revoked = map(RevokedCertificate.FromString, self._scan(Table.REVOKED_CERTIFICATE))
-        accounts.revoked_certificates = {one.serial: one for one in revoked}
+        accounts.revoked_certificates = {certificate.serial: certificate for certificate in revoked}
         renewals = map(TokenRenewal.FromString, self._scan(Table.TOKEN))
-        accounts.token_ends = {one.claims: one.end for one in renewals}
+        accounts.token_ends = {renewal.claims: renewal.end for renewal in renewals}
         return meta, level, roster, accounts
 
     def _load_backups(self) -> dict[GroupId, float]:
-        return {one.group: one.at for one in map(RecordBackup.FromString, self._scan(Table.BACKUP))}
+        return {
+            backup.group: backup.at
+            for backup in map(RecordBackup.FromString, self._scan(Table.BACKUP))
+        }
 
     def _scan(self, table: Table) -> Iterator[bytes]:
         start, end = table_prefix(self._space, table), table_end(self._space, table)
@@ -748,9 +719,7 @@ class CatalogMachine:
 
 
 def _first_level(bootstrap: Bootstrap) -> int:
-    """Return the feature level (the version of the replicated formats) at which the cluster created
-    from `bootstrap` starts, before any log entry has raised it.
-    """
+    """Return the feature level before any entry has raised it."""
     if bootstrap.level >= BOOTSTRAP_LEVEL:
         return bootstrap.level
     # At a lower level, some nodes may run an older release, which ignores `bootstrap.level`. All
@@ -761,13 +730,3 @@ def _first_level(bootstrap: Bootstrap) -> int:
 
 def _invalid(message: str) -> Error:
     return Error(code=ErrorCode.INVALID_REQUEST, message=message)
-
-
-def _parse(payload: bytes) -> Sequence[Submission]:
-    """Return the commands in a log entry's `payload`. If it is malformed, return no commands
-    instead of raising, so that all replicas skip the entry in the same way.
-    """
-    try:
-        return parse_batch(payload)
-    except DecodeError:
-        return ()

@@ -1,10 +1,10 @@
 """Plans which replicas of partitions move to other nodes next.
 
-In a cluster with several partitions, the leader of the metadata group runs the planner
-periodically. The planner compares three sets of nodes for each partition:
+In a cluster with several partitions, the leader of the catalog runs the planner periodically. The
+planner compares three sets of nodes for each partition:
 
 - The *targets* are the ideal nodes, computed by consistent hashing (see ``ring.py``).
-- The *placement* lists the nodes that the metadata currently assigns to the partition.
+- The *placement* lists the nodes that the catalog currently assigns to the partition.
 - The *report* lists the actual members, as last reported by the partition's leader.
 
 The planner returns a few commands that change placements towards the targets. Each partition's
@@ -81,11 +81,8 @@ def next_changes(
     connected: Collection[NodeId],
     moves_max: int,
 ) -> list[PlaceGroup]:
-    """Plan the next step of rebalancing: return commands that move replicas between nodes.
-
-    `roster` is the cluster's membership and its current assignment of replicas to nodes. `targets`
-    is the desired assignment: the nodes for each Raft group. `nodes` are the nodes that may hold
-    replicas, and `connected` are the ids of the nodes that are reachable now.
+    """Return the next commands that move the placements towards `targets`. `nodes` are the nodes
+    that may hold replicas.
 
     The plan follows these rules:
 
@@ -114,10 +111,12 @@ def next_changes(
         report = roster.reports.get(placement.group)
         if report is None or not _has_quorum(report, connected):
             continue
-        voters, target = _voters(placement), targets[placement.group]
+        voters = _voters(placement)
+        target = targets[placement.group]
         is_possible = possible.issuperset(voters)
         is_settled = _is_settled(placement, report)
-        moving += not is_settled
+        if not is_settled:
+            moving += 1
         seats = [Seat(identity=identity, voter=True) for identity in target]
         seats += [Seat(identity=identity) for identity in learners]
         if _members(seats) == _members(placement.seats) or (is_possible and not is_settled):
@@ -127,9 +126,11 @@ def next_changes(
         newcomers = {seat.identity for seat in seats}.difference(report.voters, report.learners)
         change = PlaceGroup(group=placement.group, version=placement.version, seats=seats)
         if not newcomers or not is_settled:
-            free.append(change)
+            free.append(change)  # it copies no data, or its group already counts as moving
+        elif is_possible:
+            useful.append(change)
         else:
-            (useful if is_possible else urgent).append(change)
+            urgent.append(change)
     return free + (urgent + useful)[: max(0, moves_max - moving)]
 
 
@@ -146,9 +147,9 @@ def _has_quorum(report: GroupReport, connected: Collection[NodeId]) -> bool:
 
 
 def _is_settled(placement: Placement, report: GroupReport) -> bool:
-    """Return whether a group's actual voters and learners (`report`) are the desired ones
-    (`placement`), so that no membership change is pending.
-    """
-    return report.version >= placement.version and sorted(_members(placement.seats)) == sorted(
-        [(voter, True) for voter in report.voters] + [(one, False) for one in report.learners]
-    )
+    """Return whether `report` matches `placement`, so that no change is pending."""
+    if report.version < placement.version:
+        return False
+    reported = [(voter, True) for voter in report.voters]
+    reported += [(learner, False) for learner in report.learners]
+    return sorted(reported) == sorted(_members(placement.seats))

@@ -33,7 +33,7 @@ A node's load is its number of replicas (or leaders) minus its fair share.
 _DIGEST = Struct(">8Q")
 
 Move = tuple[GroupId, NodeId, NodeId]
-"""The transfer of a Raft group's replica or leadership, as (group, source node, target node)."""
+"""The transfer of a group's replica or leadership, as (group, source node, target node)."""
 
 K = TypeVar("K")
 
@@ -69,9 +69,7 @@ def points_of(number: int) -> tuple[int, ...]:
 
 
 def distance(token: int, node: RingNode) -> float:
-    """Return the clockwise distance on the consistent hashing ring from the position `token` to the
-    nearest of the positions that `node` owns. The distance is divided by the node's weight.
-    """
+    """Return the clockwise distance from `token` to `node`, divided by the node's weight."""
     points = points_of(node.number)
     point = points[bisect_left(points, token) % POINTS]
     return (point - token) % TOKENS / node.weight
@@ -106,8 +104,8 @@ def place(
     partitions: int,
     replicas: int,
 ) -> dict[GroupId, tuple[NodeId, ...]]:
-    """Assign the replicas of each Raft group to nodes. Return the chosen node ids by group, with
-    the preferred leader first.
+    """Assign the replicas of each group to nodes. Return the chosen node ids by group, with the
+    preferred leader first.
 
     `present` lists the nodes that hold each group now. Replicas on nodes that are not in `nodes`
     are reassigned. With fewer nodes than `replicas`, every node holds every group.
@@ -160,6 +158,7 @@ class _Layout:
             for limit in range(replicas + 1)
             if sum(min(limit, size) for size in self._zones.values()) >= self._replicas
         )
+        """The fewest replicas of a group per zone with which all its replicas can be placed."""
         self.held: dict[GroupId, list[NodeId]] = {group: [] for group in sorted(present)}
         self._groups: dict[NodeId, set[GroupId]] = {node.identity: set() for node in in_order}
         for group, held in self.held.items():
@@ -189,9 +188,11 @@ class _Layout:
         Shares follow the weights, but zones take priority: with three zones and three replicas,
         each zone gets a third, even if it has only one node.
         """
-        every = len(self.held)
-        capacity = {zone: min(self._zone_limit, size) * every for zone, size in self._zones.items()}
-        total = self._replicas * every
+        group_count = len(self.held)
+        capacity = {
+            zone: min(self._zone_limit, size) * group_count for zone, size in self._zones.items()
+        }
+        total = self._replicas * group_count
         for node in self._nodes.values():
             if not node.accepts:
                 load = len(self._groups[node.identity])
@@ -201,11 +202,11 @@ class _Layout:
         for node in self._accepting:
             weights.setdefault(node.zone, {})[node.identity] = node.weight
         zones = divide_by_weight(
-            total, {zone: sum(w.values()) for zone, w in weights.items()}, capacity
+            total, {zone: sum(members.values()) for zone, members in weights.items()}, capacity
         )
         shares: dict[NodeId, float] = {}
         for zone, members in weights.items():
-            shares |= divide_by_weight(zones[zone], members, dict.fromkeys(members, every))
+            shares |= divide_by_weight(zones[zone], members, dict.fromkeys(members, group_count))
         return shares
 
     def _fits(self, group: GroupId, node: RingNode, instead_of: NodeId = 0) -> bool:
@@ -245,24 +246,19 @@ class _Layout:
         return not self._fits(group, node), is_full
 
     def excess(self) -> dict[NodeId, float]:
-        """Return, for each node, how many more replicas it holds than its fair share. The value is
-        negative for a node that holds fewer.
-        """
+        """Return each node's number of replicas minus its fair share."""
         return {node: len(self._groups[node]) - share for node, share in self._shares.items()}
 
     def movable_replica(
         self, source: NodeId, target: NodeId, excluded: Collection[GroupId]
     ) -> GroupId | None:
-        """Return a Raft group whose replica can move from the node `source` to the node `target`,
-        or None if there is none. Groups in `excluded` are skipped.
-        """
+        """Return a group outside `excluded` that can move from `source` to `target`, or None."""
         node = self._nodes[target]
         options = [
             group
             for group in self._groups[source]
             if group not in excluded and self._fits(group, node, instead_of=source)
         ]
-        # Choose the group whose position on the consistent hashing ring is nearest to `target`.
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
     def move(self, group: GroupId, source: NodeId, target: NodeId) -> None:
@@ -275,14 +271,11 @@ class _Layout:
     # --- Leaders ---
 
     def excess_of_leaders(self) -> dict[NodeId, float]:
-        """Return each node's surplus of leaders: the number of Raft groups that it is assigned to
-        lead, minus its fair share. The surplus is negative for a node below its share.
-        """
+        """Return each node's number of preferred leaders minus its fair share."""
         led = dict.fromkeys(self._nodes, 0)
         for held in self.held.values():
             for leader in held[:1]:
                 led[leader] += 1
-        # The shares are proportional to the configured weights of the nodes.
         total = sum(led[node.identity] for node in self._accepting)
         shares = divide_by_weight(
             total,
@@ -301,8 +294,6 @@ class _Layout:
             for group in self._groups[target]
             if group not in excluded and self.held[group][0] == source
         ]
-        # Groups and nodes both have positions on the consistent hashing ring. Choose the group
-        # whose position is nearest to `target`.
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
     def lead(self, group: GroupId, _: NodeId, target: NodeId) -> None:
@@ -323,8 +314,11 @@ def _balance(
     while chain := _next_chain(excess, movable):
         for step in chain:
             move(*step)
-        excess[chain[0][1]] -= 1
-        excess[chain[-1][2]] += 1
+        # Each node in between has received one group and passed on another.
+        _, source, _ = chain[0]
+        _, _, target = chain[-1]
+        excess[source] -= 1
+        excess[target] += 1
 
 
 def _next_chain(

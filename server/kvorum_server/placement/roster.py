@@ -1,8 +1,6 @@
-"""The cluster's member list, the nodes assigned to each Raft group, and the rules for changing
-both.
+"""The catalog's members and placements, and the rules for changing them.
 
-These tables are part of the cluster's metadata. ``catalog.py`` stores them, applies log entries to
-them and serves queries about them.
+The parameter `version` is always the index of the entry that makes the change.
 """
 
 from collections.abc import Iterable, Iterator
@@ -33,7 +31,7 @@ MEMBERS_MAX = 64
 
 @dataclass(slots=True)
 class Roster:
-    """The cluster's member list and replica assignments. An assigned replica is called a *seat*. A
+    """The cluster's member list and placements. Each node in a placement has a *seat*. A
     method that cannot make its change raises CatalogRejection.
 
     A node passes through these states:
@@ -41,9 +39,9 @@ class Roster:
     - **expected**: An operator has allowed a node of this name to join (``add``, ``replace``).
     - **member**: The node has connected with its node id (``join``) and can be assigned replicas.
     - **leaving**: An operator has removed or replaced the node. Its data replicas are removed first
-      (see ``reconcile.py``). Its replica of the cluster's metadata is removed last, because the
-      node needs the metadata for as long as it has data.
-    - **removed**: No Raft group includes the node. Its node id can never rejoin.
+      (see ``reconcile.py``). Its replica of the catalog is removed last, because the node needs the
+      catalog for as long as it has data.
+    - **removed**: No group includes the node. Its node id can never rejoin.
     """
 
     members: dict[NodeId, MemberInfo] = field(default_factory=dict)
@@ -54,9 +52,7 @@ class Roster:
 
     @classmethod
     def from_bootstrap(cls, bootstrap: Bootstrap) -> "Roster":
-        """Return the initial member list and replica assignments of the cluster that `bootstrap`
-        describes.
-        """
+        """Return the initial roster of the cluster."""
         roster = cls()
         for number, initial in enumerate(bootstrap.members, 1):
             roster.members[initial.identity] = MemberInfo(
@@ -80,15 +76,17 @@ class Roster:
 
     @property
     def is_spread(self) -> bool:
-        """Whether the cluster has more than one data partition. If so, each node may hold replicas
-        of only some partitions.
-        """
+        """Whether the cluster has several partitions, so that a node may hold only some of them."""
         return len(self.placements) > 2
 
     @property
     def partitions(self) -> list[Placement]:
         """The placements of all groups except the catalog, ordered by group id."""
-        return [one for group, one in sorted(self.placements.items()) if group != CATALOG_GROUP]
+        return [
+            placement
+            for group, placement in sorted(self.placements.items())
+            if group != CATALOG_GROUP
+        ]
 
     def replicas(self, initial: int) -> int:
         """Return the target number of voters per partition. `initial` is the bootstrap's number."""
@@ -102,7 +100,7 @@ class Roster:
 
     def eligible(self) -> list[MemberInfo]:
         """Return the members that may become voters of a partition, in a deterministic order."""
-        found = (one for one in self._staying() if not one.learner and not one.draining)
+        found = (member for member in self._staying() if not member.learner and not member.draining)
         return sorted(found, key=lambda member: (member.ring_number, member.identity))
 
     def named(self, name: str) -> MemberInfo | None:
@@ -122,9 +120,6 @@ class Roster:
         return member
 
     def _free_number(self) -> int:
-        """Return the smallest ``ring_number`` that no member has. A member's positions on the
-        consistent hashing ring are derived from that number.
-        """
         taken = {member.ring_number for member in self.members.values()}
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
@@ -152,7 +147,7 @@ class Roster:
 
     def _check_voters(self, expected: Iterable[ExpectedMember]) -> None:
         voters = sum(not member.learner for member in self._staying())
-        voters += sum(not one.learner for one in expected)
+        voters += sum(not newcomer.learner for newcomer in expected)
         if voters >= VOTERS_MAX:
             raise CatalogRejection(
                 f"a group can have at most {VOTERS_MAX} voters and already has {voters}; add the "
@@ -193,9 +188,7 @@ class Roster:
         )
 
     def join(self, command: JoinMember, version: int) -> None:
-        """Add the node described by `command` to the members. Raise CatalogRejection if the node
-        was removed earlier, or if no operator has allowed its name to join.
-        """
+        """Add an expected node to the members. A repeated command changes nothing."""
         if command.identity in self.members:
             return
         if command.identity in self.removed:
@@ -319,16 +312,13 @@ class Roster:
         if self.is_spread or member.learner or level < REPLICAS_LEVEL:
             return None
         seated = {seat.identity for placement in self.partitions for seat in placement.seats}
-        unused = [one for one in self.eligible() if one.identity not in seated]
+        unused = [candidate for candidate in self.eligible() if candidate.identity not in seated]
         if identity not in seated or not unused:
             return None
-        return min(unused, key=lambda one: one.zone != member.zone)
+        return min(unused, key=lambda candidate: candidate.zone != member.zone)
 
     def drain(self, command: DrainMember) -> None:
-        """Mark the cluster member ``command.name`` as draining: its partition replicas move to
-        other nodes, but it remains a member. If ``command.undo`` is true, cancel the draining
-        instead.
-        """
+        """Mark a member as draining, so that its partitions move away, or undo that."""
         member = self._known(command.name)
         if member.leaving_since:
             raise CatalogRejection(f"{command.name} is already being removed from the cluster")
@@ -378,14 +368,12 @@ class Roster:
         for identity in seated.difference(chosen):
             _unseat(placement, identity, version)
         placement.seats.extend(
-            Seat(identity=one, voter=True) for one in chosen if one not in seated
+            Seat(identity=identity, voter=True) for identity in chosen if identity not in seated
         )
         placement.version = version
 
     def _check_capacity_without(self, member: MemberInfo) -> None:
-        """Raise CatalogRejection if, without `member`, there would be fewer nodes available than a
-        partition has replicas.
-        """
+        """Raise CatalogRejection if too few nodes could hold the replicas without `member`."""
         others = sum(other.identity != member.identity for other in self.eligible())
         needed = self._requested_replicas() or max(
             sum(seat.voter for seat in placement.seats) for placement in self.partitions
@@ -410,9 +398,7 @@ class Roster:
         self._finish_removal(member, version)
 
     def place(self, command: PlaceGroup, version: int) -> None:
-        """Assign a partition's replicas to the nodes listed in `command`. Raise CatalogRejection if
-        the list is invalid, or if the assignment has changed since the command was created.
-        """
+        """Replace a partition's seats, unless they have changed since `command` was made."""
         placement = self.placements.get(command.group)
         if placement is None or command.group == CATALOG_GROUP:
             raise CatalogRejection(f"there is no partition {command.group}")
@@ -436,9 +422,7 @@ class Roster:
         placement.version = version
 
     def report(self, report: GroupReport, version: int) -> None:
-        """Store `report`, which lists a group's current voters and learners. Then continue any
-        pending node removals, because a node is removed only after all groups have dropped it.
-        """
+        """Store a group's configuration, and continue the removals that were waiting for it."""
         known = self.reports.get(report.group)
         if report.group not in self.placements:
             raise CatalogRejection(
@@ -453,10 +437,7 @@ class Roster:
                 self._finish_removal(member, version)
 
     def recover(self, command: RecoverCluster, version: int) -> None:
-        """Shrink the cluster to the single node ``command.survivor`` after a permanent loss of
-        quorum. That node becomes the only member, and holds the only replica of each group in
-        ``command.groups``.
-        """
+        """Make ``command.survivor`` the only member and the only replica of ``command.groups``."""
         survivor = MemberInfo()
         survivor.CopyFrom(command.survivor)
         self.removed.update(self.members)
@@ -489,6 +470,7 @@ class Roster:
             self.removed[member.identity] = member
 
     def _is_free_of(self, group: GroupId, member: MemberInfo) -> bool:
+        """Return whether `group` has reported a configuration without `member` since it left."""
         report = self.reports.get(group)
         return (
             report is not None
@@ -523,9 +505,6 @@ class Roster:
 
 
 def _unseat(placement: Placement, identity: NodeId, version: int) -> None:
-    """Remove a node from `placement`, the list of nodes that should hold the replicas of one Raft
-    group. Do nothing if the node is not listed. `identity` is the node's id.
-    """
     seats = [seat for seat in placement.seats if seat.identity != identity]
     if len(seats) < len(placement.seats):
         del placement.seats[:]
