@@ -47,9 +47,7 @@ def main() -> None:
 
 
 def _prepare_process() -> None:
-    """Raise the limit on open files. Exit with an error if the server cannot run on this system, or
-    if its dependencies (`kvorum[server]`) are not installed.
-    """
+    """Exit if the server is not installed or cannot run here. Raise the limit on open files."""
     if problem := installation_problem():
         sys.exit(_report_error(problem, 1))
     from kvorum_server.transport.open_files import raise_open_file_limit  # needs a Unix system
@@ -67,9 +65,7 @@ def _exit_on_termination() -> None:
 
 
 def serve(config: Config, warnings: Sequence[str] = ()) -> int:
-    """Run a node until it shuts down, and return the process exit code. `warnings` are messages
-    about the configuration to log at startup.
-    """
+    """Run a node until it stops, and return the exit code. `warnings` are logged at startup."""
     # gRPC's log lines only duplicate what the node logs itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     # These modules need the `server` extra, which `main` has checked by now.

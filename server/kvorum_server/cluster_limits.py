@@ -90,7 +90,8 @@ def raise_problem(config: Config, limits: Mapping[str, int]) -> str | None:
             if name in Config.__dataclass_fields__:
                 return f"{name} is not a cluster limit; set it in the options of each node"
             return f"{shorten(name)!r} is not a cluster limit; 'kvorum cluster limits' lists them"
-        current, (maximum, reason) = getattr(config, name), MAXIMA[name]
+        current = getattr(config, name)
+        maximum, reason = MAXIMA[name]
         if value < current:
             return (
                 f"cannot lower {name} from {amount_of(name, current)} to {amount_of(name, value)}, "
@@ -117,7 +118,8 @@ def node_problem(config: Config, limits: Mapping[str, int]) -> str | None:
 
 
 def _size_problem(config: Config, limits: Mapping[str, int], request_bytes: int) -> str | None:
-    changed, raised = higher_limits(config, limits).keys(), with_raised(config, limits)
+    changed = higher_limits(config, limits).keys()
+    raised = with_raised(config, limits)
     page = raised.scan_page_bytes_max + ITEM_BYTES * raised.scan_page_keys_max
     if page > CLIENT_MESSAGE_BYTES and changed & {"scan_page_bytes_max", "scan_page_keys_max"}:
         return (

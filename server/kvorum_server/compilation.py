@@ -8,9 +8,7 @@ from importlib.util import find_spec
 
 
 def is_compiled() -> bool:
-    """Return True if the server's performance-critical modules are compiled to C extensions, and
-    False if they run as plain Python. The difference affects only speed.
-    """
+    """Return whether the core runs as C extensions, which affects only its speed."""
     core = find_spec("kvorum_server.multigroup.replica_manager")
     assert core is not None
     assert core.origin is not None
@@ -18,13 +16,15 @@ def is_compiled() -> bool:
 
 
 def compilation_warning(compiled: bool | None = None) -> str | None:
-    """Return a warning with a remedy if the server's core modules run as plain Python, or None if
-    they are compiled to C extensions. `compiled` overrides the detection.
+    """Return a warning with a remedy unless the core is compiled. `compiled` overrides the
+    detection.
 
     >>> compilation_warning(compiled=True) is None
     True
     """
-    if is_compiled() if compiled is None else compiled:
+    if compiled is None:
+        compiled = is_compiled()
+    if compiled:
         return None
     return (
         "the core of this node is interpreted, so requests use more CPU time and throughput is "

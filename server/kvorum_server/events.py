@@ -69,8 +69,8 @@ class PeerDisconnected:
 
 @dataclass(slots=True)
 class Proposed:
-    """A client's commands for one Raft group. ``commands`` is an encoded CommandBatch, and ``ids``
-    has the request id of each command.
+    """A client's commands for one group. ``commands`` is an encoded CommandBatch, and ``ids`` has
+    the request id of each command.
     """
 
     connection: int
@@ -101,9 +101,7 @@ class Proposed:
 
 @dataclass(slots=True)
 class Queried:
-    """An event: a client has sent a batch of read queries to one Raft group. ``ids[i]`` is the
-    request id of ``queries[i]``.
-    """
+    """A client's queries for one group. ``ids[i]`` is the request id of ``queries[i]``."""
 
     connection: int
     group: GroupId
@@ -128,10 +126,8 @@ class Queried:
 
 @dataclass(frozen=True, slots=True)
 class WatchesRequested:
-    """A client has asked to create watches, to cancel watches, or to get a watch progress
-    notification from each of the groups in ``progress``.
-
-    Watch ids increase within a connection.
+    """A client creates or cancels watches, or requests the ``progress`` of some groups. Watch ids
+    increase within a connection.
     """
 
     connection: int
@@ -140,9 +136,7 @@ class WatchesRequested:
     progress: tuple[GroupId, ...] = ()
     identity: Identity | None = None
     reports_progress: bool = False
-    """Whether each batch of watch events on this connection is followed by a progress notification.
-    Only the value in the connection's first watch request is used.
-    """
+    """Whether a progress notification follows each batch. Only the first event's value counts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +220,7 @@ class RowsRead:
 
 @dataclass(frozen=True, slots=True)
 class Bootstrapped:
-    """This node, which has no data yet, has received the new cluster's initial configuration."""
+    """This node, which has no data yet, has received the bootstrap record."""
 
     bootstrap: Bootstrap
 
@@ -360,9 +354,7 @@ class Reply:
 
 
 class Watched:
-    """Watch output for one client connection: events, progress notifications and errors that the
-    node must send.
-    """
+    """The events, progress notifications and errors for the watches of one connection."""
 
     def __init__(
         self,
@@ -403,15 +395,11 @@ class Served:
     taken_at: float
     """When the node started to process the requests."""
     durable_at: float
-    """The time at which these write requests were synced to the leader's disk, in seconds on the
-    node's monotonic clock. 0 for read requests.
-    """
+    """When the writes became durable on the leader."""
     agreed_at: float
     """When the writes were committed, or the replica was known to be current for the reads."""
     example: Submission | Query
-    """The first request that was recorded in this batch. The slow request log shows this request's
-    key if the requests in the batch took too long.
-    """
+    """The first of the requests, whose key appears in the slow request log."""
     count: int
     refused: int
 
@@ -439,22 +427,16 @@ class Served:
 
 
 class Effects:
-    """The I/O that a node must perform after a batch of events, in the order of the attributes."""
+    """The I/O that a node must perform after a turn, in the order of the attributes."""
 
     def __init__(self) -> None:
         self.messages: dict[NodeId, list[Envelope]] = {}
-        """The messages to send now, by destination node. A message that must wait for a disk sync
-        is not included until that sync has finished.
-        """
+        """The messages that need no further sync, by destination."""
         self.append: Write | None = None
         self.replies: list[Reply] = []
         self.watched: list[Watched] = []
         self.flush: int | None = None
-        """The id of a storage engine flush to start, or None if no flush is needed.
-
-        The node must run the flush in a thread, and then pass a ``Flushed`` event with this id to
-        the ``ReplicaManager``.
-        """
+        """The id of an engine flush to run in a thread, and then to report with ``Flushed``."""
         self.rewrite = False
         """Whether to rewrite the engine's files in a thread, and then post ``Rewritten``."""
         self.reclaimed: tuple[tuple[int, str], ...] = ()
@@ -466,10 +448,7 @@ class Effects:
         self.transitions: list[Transition] = []
         self.served: list[Served] = []
         self.audit_records: list[AuditRecord] = []
-        """Records for the audit log."""
         self.refusals: dict[int, int] = {}
         """Number of rejected client requests, by error code."""
         self.again = False
-        """Whether the node must call ``ReplicaManager.turn`` again without waiting for new events,
-        because work such as a scan is unfinished.
-        """
+        """Whether unfinished work, such as a scan, needs another turn even without new events."""

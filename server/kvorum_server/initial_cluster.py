@@ -56,26 +56,22 @@ class InitialCluster:
 
     @property
     def text(self) -> str:
-        """The member list as the string ``name=address,...``. All nodes of a new cluster must have
-        the same string.
-        """
+        """The canonical form, which must be equal on all nodes of a new cluster."""
         return ",".join(f"{name}={address}" for name, address in self.members)
 
     @property
     def hash(self) -> bytes:
-        """The 16-byte BLAKE2b hash of the member list, formatted as ``name=address,...``."""
+        """The BLAKE2b hash of ``text``."""
         return hashlib.blake2b(self.text.encode(), digest_size=HASH_BYTES).digest()
 
     @property
     def bootstrapper(self) -> str:
-        """The name of the first listed node. It creates the cluster once all other nodes have
-        contacted it.
-        """
+        """The name of the node that creates the cluster once all others have connected."""
         return self.members[0][0]
 
     @property
     def addresses(self) -> Mapping[str, str]:
-        """A mapping from each member's node name to its address."""
+        """The address of each node, by name."""
         return dict(self.members)
 
 

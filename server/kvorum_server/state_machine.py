@@ -2,7 +2,7 @@
 
 A state machine is a deterministic function of its log. ``apply`` sees only the entry and the rows
 written by earlier entries; the entry's timestamp is its only clock. It writes rows to a buffer, the
-overlay. After each batch of events, the ReplicaManager writes the overlay of all groups, including
+overlay. After each turn, the ReplicaManager writes the overlay of all groups, including
 their applied indexes, to the engine. In-memory tables such as sessions are rebuilt from rows on
 construction, so the snapshot of a group consists only of its rows.
 
@@ -41,15 +41,11 @@ SEQUENTIAL_DIGITS = 16
 
 
 class CatalogRejection(Exception):
-    """A command for the catalog, which holds the cluster's metadata, is invalid or has no effect.
-    The message states the remedy.
-    """
+    """A command for the catalog is invalid or has no effect. The message states the remedy."""
 
 
 class UnknownLevel(StorageError):
-    """A log entry requires a feature level (a version of the cluster's formats and behavior) that
-    this release does not support. The node stops before applying the entry.
-    """
+    """An entry needs a feature level that this release lacks. The node stops before applying it."""
 
     def __init__(self, group: GroupId, entry: Entry) -> None:
         super().__init__(
@@ -60,10 +56,7 @@ class UnknownLevel(StorageError):
 
 @dataclass(slots=True)
 class MachineStatus:
-    """A state machine's metrics for status pages. ``log_time`` is the cluster's clock: the
-    millisecond timestamp that the leader writes into log entries. The revisions are 0 for the
-    catalog, which holds the cluster's metadata.
-    """
+    """A state machine's metrics. The catalog's revisions are 0."""
 
     applied_index: int
     applied_term: int
@@ -77,9 +70,7 @@ class MachineStatus:
     transactions: int
     """Number of transactions that hold locks and whose outcome this group does not know yet."""
     oldest_transaction_since: int | None
-    """The time at which the oldest unresolved transaction acquired its locks in this group, or None
-    if there is none. It is a log entry timestamp in milliseconds.
-    """
+    """The log time at which the oldest of them acquired its locks, or None."""
 
     def __init__(
         self,
@@ -108,27 +99,16 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """A command that a leader should send to another group, such as a step of a two-phase commit.
-
-    ``conclude`` receives the response, and returns a command for the leader's own log, or None to
-    retry later.
-    """
+    """A command from a leader to another group, such as a step of a two-phase commit."""
 
     name: bytes
-    """A key that identifies this request, used to avoid sending duplicates. Only one request with a
-    given key is in flight at a time.
-    """
+    """Identifies the request. Only one with a given name is in flight at a time."""
     group: GroupId
     command: Submission
     conclude: Callable[[Result], Submission | None]
-    """A callback that handles the response to ``command``. It returns a follow-up command for the
-    sender to append to its own Raft log, or None to send ``command`` again later.
-    """
+    """Receives the response. Returns a command for the leader's own log, or None to retry later."""
     is_urgent: bool = True
-    """Whether the follow-up command that ``conclude`` returns should be appended to the Raft log
-    immediately, because a client is waiting. If False, that command may be delayed and batched with
-    other commands.
-    """
+    """Whether a client waits for that command, so that it must not wait to share an entry."""
 
 
 class RunningScan(Protocol):
@@ -139,9 +119,7 @@ class RunningScan(Protocol):
         ...
 
     def close(self) -> None:
-        """Release the storage snapshot that this query reads. Idempotent. :meth:`advance` calls
-        this method automatically when the query is complete.
-        """
+        """Release the snapshot. This is idempotent, and the last :meth:`advance` does it too."""
         ...
 
 
@@ -172,9 +150,7 @@ class RunningPrefetch(Protocol):
 
 
 class StateMachine(Protocol):
-    """The interface of a Raft state machine: one replica's copy of its group's data, which changes
-    by applying committed log entries.
-    """
+    """One replica's state, which changes only by applying committed entries."""
 
     config: Config
     """The node's options, with the cluster limits as of the last applied entry."""
@@ -214,7 +190,7 @@ class StateMachine(Protocol):
         ...
 
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
-        """Return the keys that are attached to the lease with the id `lease`."""
+        """Return the keys attached to `lease`."""
         ...
 
     def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
@@ -248,11 +224,7 @@ class StateMachine(Protocol):
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return the commands that this group's leader should send to other Raft groups now, for
-        example to continue a transaction.
-
-        Requests that are already in flight are skipped. `level` is the cluster's feature level.
-        """
+        """Return the requests that the leader should send now, except those `in_flight`."""
         ...
 
     def collect_garbage(self) -> bool:
@@ -260,15 +232,11 @@ class StateMachine(Protocol):
         ...
 
     def status(self) -> MachineStatus:
-        """Return the state machine's metrics, such as its applied index and revision. This method
-        must be fast, because it is called whenever the server replies to a client.
-        """
+        """Return the metrics. This must be fast, because every reply needs them."""
         ...
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the state machine's in-memory data does not match its stored
-        rows.
-        """
+        """Raise AssertionError if the state in memory differs from its rows."""
         ...
 
 
