@@ -450,7 +450,7 @@ class Config:
     append_inflight_max: int = _option(64, "Maximum append messages in flight to one follower.", 1)
     peer_outbox_bytes_max: int = _option(
         64 * MIB,
-        "Maximum bytes queued for one peer; further messages are dropped and Raft resends them.",
+        "Maximum bytes queued for one peer; further messages are dropped and resent later.",
         1,
     )
 
@@ -579,7 +579,8 @@ class Config:
         written = self.audit_prefixes.split(",")
         # Spaces around a comma are stripped. The unstripped form is kept too, because keys may
         # contain spaces and the audit log must not miss them.
-        prefixes = dict.fromkeys(form for one in written for form in (one.strip(), one) if form)
+        forms = [form for prefix in written for form in (prefix.strip(), prefix)]
+        prefixes = dict.fromkeys(form for form in forms if form)
         return tuple(prefix.encode() for prefix in prefixes)
 
     @property
@@ -606,7 +607,6 @@ class Config:
 
 
 def _check_tls(config: Config) -> None:
-    """Raise ConfigError if the TLS options are incomplete or invalid."""
     files = {
         "tls_certificate": config.tls_certificate,
         "tls_key": config.tls_key,

@@ -93,9 +93,7 @@ LISTS = frozenset({"initial_cluster", "join", "http_hosts", "tls_user_san", "aud
 """The options that hold comma-separated items, which a TOML file may also give as an array."""
 _ZONE = re.compile(r"([A-Za-z0-9_-]{1,63}\.){0,16}[A-Za-z0-9_-]{1,63}\.?")
 _ZONE_LENGTH_MAX = 150
-"""The maximum length of the ``dns_zone`` option, in characters. It leaves space for subdomains
-within the DNS limit of 253 characters per name.
-"""
+"""This leaves space for subdomains within the DNS limit of 253 characters per name."""
 
 
 def _check_zone(text: str) -> None:
@@ -124,9 +122,7 @@ _OPTIONS: Mapping[str, "dataclasses.Field[object]"] = {
 
 @dataclass(frozen=True, slots=True)
 class _RawValue:
-    """An option's value before validation. ``origin`` describes where it was set, for error
-    messages.
-    """
+    """A value before validation. ``origin`` describes where it was set, for error messages."""
 
     origin: str
     value: object
@@ -271,29 +267,24 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
                 f"[{key}] in {path} is a table, but the configuration file does not support TOML "
                 "tables; put options at the top level"
             )
-        if key not in _OPTIONS:
+        if key not in _OPTIONS:  # a typo would otherwise leave the default in effect
             raise ConfigError(f"{key} in {path} is not an option" + _suggestion(key, _OPTIONS))
     return {key: _RawValue(f"{key} in {path}", value) for key, value in values.items()}
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
-    """Return a hint to append to the error message for an unknown option name. The hint suggests
-    the most similar name in `candidates`, or ``--help`` if none is similar.
-
-    Unknown names are errors because a typo would otherwise leave the default in effect.
-    """
+    """Return the end of the error message for the unknown option `word`."""
     near = _nearest(word, candidates)
     return f"; did you mean {near}?" if near else "; kvorum-server --help lists all options"
 
 
 def _nearest(word: str, candidates: Iterable[str]) -> str | None:
-    """Return the option name in `candidates` that is most similar to a mistyped name, or None if
-    none is similar. For example, ``datta`` and ``data_dir`` both match ``data``.
-    """
+    """Return the most similar candidate, or None. ``datta`` and ``data_dir`` match ``data``."""
     names = list(candidates)
     near = difflib.get_close_matches(word, names, n=1, cutoff=0.7)
-    longer = (name for name in names if re.match(rf"{name}[_-]", word))
-    return next(iter(near), next(longer, None))
+    if near:
+        return near[0]
+    return next((name for name in names if re.match(rf"{name}[_-]", word)), None)
 
 
 # --- Conversion and validation ---
@@ -311,7 +302,7 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
         except ValueError as error:
             raise given.invalid(str(error)) from None
     if name in LISTS and isinstance(given.value, list):
-        if not all(isinstance(one, str) and one and "," not in one for one in given.value):
+        if not all(isinstance(item, str) and item and "," not in item for item in given.value):
             raise given.invalid(
                 f"each array item of the option {name} must be a non-empty quoted string without "
                 "a comma"

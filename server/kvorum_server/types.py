@@ -76,9 +76,7 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class Contact:
-    """A node to connect to. Its ``name`` may be empty and its id (``identity``) 0 until the node
-    has reported them on a connection.
-    """
+    """A node to connect to. Its name and identity may be unknown until it has connected."""
 
     address: str
     name: str = ""
@@ -87,7 +85,7 @@ class Contact:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member of a Raft group: a replica id, and the id of the node that hosts that replica."""
+    """A replica id, and the node that hosts the replica."""
 
     replica: ReplicaId
     identity: NodeId
@@ -110,11 +108,7 @@ class Configuration:
     members: tuple[Member, ...]
     next_replica: ReplicaId
     version: int = 0
-    """The version of the placement for which this configuration was made. A placement is the list
-    of nodes that should host a Raft group, according to the cluster's metadata.
-
-    A leader ignores placements with a lower version.
-    """
+    """The version of the placement for which this was made. A leader ignores older placements."""
     write_quorum: int = 0
     """Voters needed to commit a write (see ``consensus/quorum.py``); 0 = a majority."""
     _identities: dict[ReplicaId, NodeId] = field(init=False, repr=False, compare=False)
@@ -161,23 +155,16 @@ class Configuration:
         return iter(sorted(self.all_voters() | frozenset(self.learners)))
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the id of the node that hosts `replica`, or None if the replica is not a
-        member.
-        """
+        """Return the node that hosts `replica`, or None if it is not a member."""
         return self._identities.get(replica)
 
     def replica_of(self, identity: NodeId) -> ReplicaId | None:
-        """Return the id of this Raft group's replica on the node with the id `identity`, or None if
-        that node is not a member. If several replicas match, return the highest id.
-        """
+        """Return the highest replica id on the node `identity`, or None."""
         replicas = [member.replica for member in self.members if member.identity == identity]
         return max(replicas, default=None)
 
     def has_lost(self, replica: ReplicaId) -> bool:
-        """Return whether the replica with the id `replica` was once a member of the group and has
-        been removed.
-
-        A removal is permanent, because replica ids are never reused.
+        """Return whether `replica` was removed. That is permanent, because ids are never reused.
 
         >>> Configuration((1, 3), (), (), (Member(1, 11), Member(3, 33)), 4).has_lost(2)
         True
@@ -190,7 +177,10 @@ class Configuration:
             voters=self.voters,
             outgoing=self.outgoing,
             learners=self.learners,
-            members=[peer_pb2.Member(replica=m.replica, identity=m.identity) for m in self.members],
+            members=[
+                peer_pb2.Member(replica=member.replica, identity=member.identity)
+                for member in self.members
+            ],
             next_replica=self.next_replica,
             version=self.version,
             write_quorum=self.write_quorum,
@@ -198,34 +188,30 @@ class Configuration:
 
     @classmethod
     def from_proto(cls, proto: peer_pb2.Configuration) -> "Configuration":
-        """Return the Configuration that the protobuf message `proto` encodes."""
+        """Convert from the protobuf message."""
         return cls(
             tuple(proto.voters),
             tuple(proto.outgoing),
             tuple(proto.learners),
-            tuple(Member(m.replica, m.identity) for m in proto.members),
+            tuple(Member(member.replica, member.identity) for member in proto.members),
             proto.next_replica,
             proto.version,
             proto.write_quorum,
         )
 
     def encode(self) -> bytes:
-        """Serialize this group membership as the payload of a Raft configuration entry."""
+        """Return the payload of a configuration entry."""
         return self.to_proto().SerializeToString(deterministic=True)
 
     @classmethod
     def decode(cls, payload: bytes) -> "Configuration":
-        """Return the group membership that is serialized in `payload`. Raise
-        ``google.protobuf.message.DecodeError`` if the payload is malformed.
-        """
+        """Parse the payload of a configuration entry. Raise ``DecodeError`` if it is malformed."""
         return cls.from_proto(peer_pb2.Configuration.FromString(payload))
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """The metadata of a snapshot: the ``index``, ``term`` and timestamp (``stamp``) of the last log
-    entry that it includes, and the group's membership at that entry.
-    """
+    """The last entry that a snapshot includes, and the configuration at that entry."""
 
     index: int
     term: int
@@ -253,11 +239,7 @@ class PreVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteResponse:
-    """The response to a PreVoteRequest. It reports whether the sender would vote for the candidate
-    in a real election.
-
-    ``term`` is the requested term if the pre-vote is granted, else the voter's own term.
-    """
+    """``term`` is the requested term if the pre-vote is granted, or else the voter's own term."""
 
     term: int
     granted: bool
@@ -304,9 +286,7 @@ class LogRequest:
 
 @dataclass(frozen=True, slots=True)
 class LogResponse:
-    """A voter's response to a LogRequest. It holds the next log entries that the elected candidate
-    lacks, up to a size limit.
-    """
+    """The next entries that the elected candidate lacks, up to a size limit."""
 
     term: int
     previous_index: int
@@ -377,9 +357,7 @@ class AppendResponse:
 
 @dataclass(frozen=True, slots=True)
 class ReadRound:
-    """Identifies one round of heartbeats with which a leader confirms its leadership for
-    linearizable reads (Raft's ReadIndex). It is unique even across restarts.
-    """
+    """Identifies one round of heartbeats that confirms leadership, even across restarts."""
 
     boot: int = 0
     counter: int = 0
@@ -422,6 +400,8 @@ class HeartbeatRequest:
 
 @dataclass(slots=True, unsafe_hash=True)
 class HeartbeatResponse:
+    """``sent_at`` is the follower's time, which a later heartbeat returns as its ``echo``."""
+
     term: Final[int]
     round: Final[ReadRound]
     sent_at: Final[int]
@@ -449,9 +429,7 @@ class HeartbeatResponse:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """Sends a follower the leader's commit index when there are no log entries to send with it. It
-    has no response.
-    """
+    """The leader's commit index, when there are no entries to send. It has no response."""
 
     term: int
     commit: int
@@ -503,9 +481,7 @@ class LeaderStepDown:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """One part of a snapshot that a leader sends to a follower. The keys in ``rows`` omit the
-    replica's storage key prefix. ``checksum`` covers this chunk and all earlier ones.
-    """
+    """One part of a snapshot. Keys omit the space. ``checksum`` covers earlier chunks too."""
 
     term: int
     transfer: int
@@ -518,10 +494,7 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotResponse:
-    """A follower's response to a SnapshotChunk. ``transfer`` is the id of the snapshot transfer,
-    and ``next_number`` is the chunk to send next. If ``refused`` is set, the follower rejects the
-    whole transfer.
-    """
+    """Requests the chunk ``next_number``, or with ``refused`` rejects the whole transfer."""
 
     term: int
     transfer: int
@@ -531,18 +504,14 @@ class SnapshotResponse:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaRemoved:
-    """A message that reports that the replica with the id ``replica`` was permanently removed from
-    its Raft group.
-    """
+    """Reports that ``replica`` was permanently removed from its group."""
 
     replica: ReplicaId
 
 
 @dataclass(frozen=True, slots=True)
 class StateHash:
-    """A message that reports the hash of a replica's data after the log entry ``index``. The leader
-    compares these hashes to detect corruption (see ``state_hash.py``).
-    """
+    """The hash of the sender's state at the entry ``index`` (see ``replica/state_check.py``)."""
 
     index: int
     hash: int
@@ -550,9 +519,7 @@ class StateHash:
 
 @dataclass(frozen=True, slots=True)
 class StateDamage:
-    """Notifies a replica of the state hash that a majority of its group computed at the log entry
-    ``index``. If the receiver computed a different hash, its state is corrupt.
-    """
+    """The majority's hash at the entry ``index``. A receiver with another hash is corrupt."""
 
     term: int
     index: int
@@ -561,9 +528,7 @@ class StateDamage:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotWanted:
-    """Requests a snapshot from the leader. The sender has lost its state machine data, but still
-    has its log.
-    """
+    """Requests a snapshot for a replica that has lost its state but still has its log."""
 
     term: int
 
@@ -581,9 +546,7 @@ class GroupCall:
 
 @dataclass(frozen=True, slots=True)
 class GroupAnswer:
-    """The response of a Raft group's leader to an internal command (``GroupCall``), such as a step
-    in finishing a transaction. ``result`` is an encoded ``Result`` message.
-    """
+    """The response to a GroupCall. ``result`` is an encoded ``Result``."""
 
     number: int
     result: bytes
@@ -648,14 +611,11 @@ Message = (
     | GroupAnswer
     | FitnessReport
 )
-"""All types of message that an Envelope can contain."""
 
 
 @dataclass(slots=True, unsafe_hash=True)
 class Envelope:
-    """A message between replicas together with its addressing: the Raft group, the sending replica
-    and the receiving replica.
-    """
+    """A message with its group, sender and receiver."""
 
     group: Final[GroupId]
     source_replica: Final[ReplicaId]
