@@ -16,8 +16,7 @@ def is_compiled() -> bool:
 
 
 def compilation_warning(compiled: bool | None = None) -> str | None:
-    """Return a warning with a remedy unless the core is compiled. `compiled` overrides the
-    detection.
+    """Return a warning unless the core is compiled. `compiled` overrides the detection.
 
     >>> compilation_warning(compiled=True) is None
     True

@@ -36,7 +36,7 @@ class ClusterCalls:
         self._post = post
 
     async def status(self, request: bytes, context: ServicerContext) -> bytes:
-        """Return the status of this node and its groups (``Cluster.Status``)."""
+        """Serve ``Cluster.Status``."""
         try:
             status_request = StatusRequest.FromString(request)
         except DecodeError as error:
@@ -47,9 +47,7 @@ class ClusterCalls:
         return self._status(status_request).SerializeToString()
 
     async def transfer(self, request: bytes, context: ServicerContext) -> bytes:
-        """Start moving a group's leadership to the requested member, and return the name of its
-        current leader without waiting (``Cluster.TransferLeadership``).
-        """
+        """Start a leader transfer, and return the current leader without waiting for it."""
         try:
             message = TransferRequest.FromString(request)
         except DecodeError as error:
@@ -72,9 +70,7 @@ class ClusterCalls:
         return TransferResponse(leader=leader).SerializeToString()
 
     async def compare(self, request: bytes, context: ServicerContext) -> bytes:
-        """Start a check that replicas hold the same data, for each group that this node leads.
-        Return the ids of those groups (``Cluster.CompareStates``).
-        """
+        """Start a state check in each group that this node leads, and return those groups."""
         try:
             CompareRequest.FromString(request)
         except DecodeError as error:

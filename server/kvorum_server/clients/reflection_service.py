@@ -50,7 +50,8 @@ def _register_v1() -> None:
         pool.FindServiceByName(SERVICES[0])
     except KeyError:
         file = FileDescriptorProto.FromString(reflection_pb2.DESCRIPTOR.serialized_pb)
-        file.name, file.package = "grpc/reflection/v1/reflection.proto", "grpc.reflection.v1"
+        file.name = "grpc/reflection/v1/reflection.proto"
+        file.package = "grpc.reflection.v1"
         file.ClearField("options")
         for message in file.message_type:
             for field in message.field:

@@ -4,7 +4,7 @@ A node transfers leadership in these cases:
 
 - It is shutting down.
 - Its disk is full.
-- It has no usable copy of the catalog, for example while that copy is being rebuilt.
+- Its replica of the catalog is missing or rebuilding.
 - Another node is fitter (see ``fitness.py``).
 - An operator requests the transfer.
 - Another node should lead so that the load is balanced (see ``balancing.py``).

@@ -84,8 +84,7 @@ class NodeRandomness(Randomness, SecretSource, Protocol):
 
 
 class ReplicaManager:
-    """Runs all replicas of one node. It processes events and returns the network and log I/O for
-    the caller to perform.
+    """Runs all replicas of one node.
 
     Only ``turn``, ``skip_ticks``, ``moved_to``, ``record_backups`` and ``renew_tokens`` change its
     state. The other public methods and properties are read-only.

@@ -71,7 +71,8 @@ class TickSkipper:
         """The upcoming ticks without work. A tick that sends heartbeats is never skipped."""
         if not self._is_idle or self._writes or self._group_requests.has_pending:
             return 0
-        now, replicas = self._replicas.ticks, self._replicas.by_group.values()
+        now = self._replicas.ticks
+        replicas = self._replicas.by_group.values()
         intervals = [replica.consensus.heartbeat_interval for replica in replicas]
         interval = min(filter(None, intervals), default=0)
         if interval:

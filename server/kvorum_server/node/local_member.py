@@ -94,7 +94,8 @@ class LocalMember:
 
     def introduction(self) -> LocalNode:
         """Return this node's side of the peer handshake."""
-        config, manager = self._config, self._manager
+        config = self._config
+        manager = self._manager
         directory = manager.directory
         catalog = directory.catalog
         roster = None if catalog is None else catalog.roster

@@ -221,7 +221,8 @@ class Node:
 
     async def _serve(self, resources: contextlib.ExitStack) -> Server:
         """Start the listeners and the tick timer."""
-        core, manager = self.core, self.core.manager
+        core = self.core
+        manager = self.core.manager
         self._cycle_collector = CycleCollector()
         self._log_checks = LogChecks(
             core.wal, core.log_writer, manager.replicas, self.read_log, self._log, self._loop.time()
@@ -277,7 +278,8 @@ class Node:
         return server
 
     def _make_handlers(self, guard: CallGuard, logins: Logins) -> dict[str, Handler]:
-        core, manager = self.core, self.core.manager
+        core = self.core
+        manager = self.core.manager
         cluster = ClusterCalls(
             directory=manager.directory,
             fitness=manager.fitness,
@@ -327,7 +329,8 @@ class Node:
 
     def usage(self) -> dict[str, list[tuple[int, int]]]:
         """Return the use and the limit of each pool that a limit of this node applies to."""
-        core, limits = self.core, self.gateway.limits
+        core = self.core
+        limits = self.gateway.limits
         streams = [core.clients.usage, limits.scans.usage, self._api_calls.usage]
         return {
             "client_connections_max": streams,
@@ -421,9 +424,7 @@ class Node:
         return task
 
     async def _search_again(self) -> None:
-        """Repeat the DNS lookup until this node belongs to a cluster, because the records may
-        change.
-        """
+        """Repeat the DNS lookup, whose result may change, until this node has a cluster."""
         core = self.core
         while core.manager.bootstrap is None:
             await asyncio.sleep(RETRY_SECONDS)

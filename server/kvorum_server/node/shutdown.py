@@ -15,7 +15,8 @@ async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
 
     This takes at most three quarters of the grace period. The rest is for closing the node.
     """
-    config, manager = core.config, core.manager
+    config = core.config
+    manager = core.manager
     loop = asyncio.get_running_loop()
     grace = config.shutdown_grace_ms / 1000
     server.begin_shutdown()

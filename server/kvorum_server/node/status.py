@@ -43,7 +43,8 @@ PAGE_BYTES = resource.getpagesize()
 
 def node_status(node: "Node", request: StatusRequest | None = None) -> StatusResponse:
     """Return the response to ``Cluster.Status``."""
-    core, manager = node.core, node.core.manager
+    core = node.core
+    manager = node.core.manager
     bootstrap = manager.bootstrap
     engine = core.engine.stats()
     files, files_max = open_files()
