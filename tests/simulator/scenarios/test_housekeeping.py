@@ -55,6 +55,7 @@ def test_absence_counts_only_for_crashed_member():
         run_for(setup, 4)
         observer, running, crashed = setup.cluster.nodes
         crashed.crash(power_loss=False)
+        setup.cluster.links_changed()
         run_for(setup, 10)
         absences = observer.core.absences
         assert absences.silent_seconds(running.identity, observer.clock()) < 2
