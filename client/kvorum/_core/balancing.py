@@ -2,7 +2,7 @@
 
 There are three modes:
 
-- `"sticky"` sends all reads of a Raft group to one node, until that node fails.
+- `"sticky"` sends all reads of a group to one node, until that node fails.
 - `"round_robin"` uses the nodes that have a replica of the group in turn.
 - `"least_loaded"` prefers the node with the fewest pending requests from this client.
 
@@ -14,6 +14,7 @@ one read as a test. That read is also sent to another node, so that no caller de
 node. If no node is healthy, the client tries the nodes one by one, as in the `"sticky"` mode.
 """
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Literal, TypeAlias
 
@@ -40,22 +41,14 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Configure the new request queue `route` to distribute its reads over several replicas.
-
-        Do nothing if the client is configured to read from a single node ("sticky" balancing).
-        """
+        """Make the new `route` spread its reads, unless the mode is "sticky"."""
         if self._spreads:
             route.is_spread = True
             # Start at a random node, so that clients do not all choose the same one.
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
 
     def to_dial(self, route: Route, now: float) -> list[Link]:
-        """Return the replicas of the Raft group `route.group` to which the client should connect
-        now.
-
-        Replicas that are already connected are omitted. So are unhealthy replicas, until a retry is
-        due.
-        """
+        """Return the unconnected replicas that are healthy or due for a probe."""
         return [
             link
             for link in self._directory.replicas(route.group)
@@ -63,35 +56,29 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Divide the reads in the request queue `route` among the healthy replicas of its Raft
-        group.
-
-        Yield the connection to each chosen replica. After each yield, the caller must send up to
-        `route.share` queued reads on that connection. Stop when the queue is empty or no replica is
-        healthy.
+        """Yield healthy replicas until `route` is empty or none is left. After each, the caller
+        must send up to `route.share` reads on that link.
         """
         while route.has_work():
             links = self._directory.replicas(route.group)
-            ready = [one for one in links if one.state is LinkState.READY and not one.congested]
+            ready = [link for link in links if link.state is LinkState.READY and not link.congested]
             good = [link for link in ready if _is_good(route, link)]
             if not good:
-                route.share, route.is_probing = ALL_WAITING, False
+                route.share = ALL_WAITING
+                route.is_probing = False
                 return
-            route.target, route.trusted = None, True
+            route.target = None
+            route.trusted = True
             for link in ready:
                 if link not in good and _probe(route, link, now):
-                    route.share, route.is_probing = 1, True
+                    route.share = 1
+                    route.is_probing = True
                     yield link
             route.is_probing = False
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Divide the reads in the request queue `route` among the connections `targets`.
-
-        Yield each chosen connection, after setting `route.share` to the number of reads that the
-        caller must send on that connection.
-        """
-        # `links` has the connections to all replicas, in round-robin order; `targets` is a subset.
+        """Yield from `targets` as `divide` does. `links` are all replicas, in order."""
         # Use the least loaded target first. If loads are equal, follow the round-robin order.
         positions = {link: (links.index(link) - route.cursor) % len(links) for link in targets}
         loads = {link: len(link.in_flight) if self._by_load else 0 for link in targets}
@@ -106,11 +93,7 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Queue each overdue request in `calls` for resending if all nodes to which it was sent
-        have stopped responding.
-
-        This method also marks those nodes as possibly failed.
-        """
+        """Mark the silent carriers of `calls` as suspect, and requeue each call that has no other."""
         for call in calls:
             for link in call.carriers:
                 if not link.suspect and now - link.received_at > SILENCE_SECONDS + link.round_trip:
@@ -127,13 +110,11 @@ def _is_good(route: Route, link: Link) -> bool:
 
 
 def _probe(route: Route, link: Link, now: float) -> bool:
-    """Return whether to send a test request on the connection `link`, to check if the remote node
-    has recovered from a failure.
-
-    If the result is True, also record that the test has started.
-    """
+    """Return whether an ejected `link` is due for a probe. If so, record that the probe starts."""
     rejection = route.rejections.get(link)
-    ejections = [one for one in (link.health, rejection) if one is not None and not one.is_good]
+    ejections = [
+        health for health in (link.health, rejection) if health is not None and not health.is_good
+    ]
     if not ejections or not all(health.may_be_probed(now) for health in ejections):
         return False
     for health in ejections:
@@ -150,10 +131,11 @@ def fair_share(count: int, loads: Sequence[int]) -> int:
     >>> fair_share(1, [0, 0, 0]), fair_share(90, [0, 0, 0]), fair_share(10, [0, 0, 4])
     (1, 30, 5)
     """
-    total, level = count, count
+    # Raise the least loaded nodes to a common level, adding nodes while their load is below it.
+    total = level = count
     for nodes, load in enumerate(loads, 1):
         if load * (nodes - 1) >= total:
             break
         total += load
-        level = -(-total // nodes)
+        level = math.ceil(total / nodes)
     return max(1, level - loads[0])

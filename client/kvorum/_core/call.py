@@ -36,11 +36,7 @@ SESSION_WINDOW_MAX = 4096
 
 
 class Promise(Protocol):
-    """The subset of the `asyncio.Future` interface that the client uses to deliver the result or
-    the error of a request.
-
-    `done` returns True once the caller no longer waits for the result.
-    """
+    """The part of `asyncio.Future` that completes a call. It is done if no caller waits."""
 
     def done(self) -> bool: ...
 
@@ -64,17 +60,17 @@ class Outcome:
 
     def set_result(self, result: Any, /) -> None:
         assert not self._done, "an outcome is set once"
-        self._done, self.result = True, result
+        self._done = True
+        self.result = result
 
     def set_exception(self, exception: KvorumError, /) -> None:
         assert not self._done, "an outcome is set once"
-        self._done, self.error = True, exception
+        self._done = True
+        self.error = exception
 
 
 class Call:
-    """One client request and the state of its delivery. This is the base class of reads
-    (`QueryCall`) and writes (`CommandCall`). Times are in seconds.
-    """
+    """The delivery state that reads and writes share. Times are in seconds."""
 
     __slots__ = (
         "arm",
@@ -115,15 +111,11 @@ class Call:
         self.rejection: wire.Error | None = None
 
     def drop_carrier(self, link: Link) -> None:
-        """Record that this request no longer awaits a response on the connection `link`. Either the
-        response has arrived or the connection has broken.
-        """
+        """Record that no response is expected on `link` any more."""
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a copy of this request that is marked as completed. The original is unchanged."""
-        # `Link.disown` puts the copy in its table of in-flight requests, so that a late response is
-        # discarded. The original stays pending and can be resent.
+        """Return a completed copy, which absorbs a late response while the original is resent."""
         settled = copy(self)
         settled.drop_promise()
         return settled
@@ -154,13 +146,10 @@ class QueryCall(Call):
         self.query = query
 
     def size(self) -> int:
-        """Return the size of this read request in bytes, when serialized."""
         return self.query.ByteSize()
 
     def start_over(self, error: wire.Error) -> None:
-        """Prepare to retry this read, which a node rejected because a transaction had locked the
-        keys. `error` is the node's error response.
-        """
+        """Prepare to retry this read after `error` reported that a transaction locks its keys."""
         # Include the time of the first rejection in every retry, so that new transactions cannot
         # block the read forever. For a get, the node ignores locks that were acquired after that
         # time. For a range read, the node queues the retry ahead of new writers.
@@ -200,16 +189,12 @@ class CommandCall(Call):
         self.urgent = False
 
     def size(self) -> int:
-        """Return the size of this write request in bytes, when serialized."""
-        # Before the first send, `encoded` is empty. The size then omits the session ID and the
-        # sequence number, which are added when the request is sent.
+        """Return the encoded size. Before the first send, it omits the session and sequence."""
         return len(self.encoded) or self.batch.ByteSize()
 
     @property
     def maybe_applied(self) -> bool:
-        """Whether the write may have been applied: it was sent, and a response is still pending or
-        was lost.
-        """
+        """Whether the write was sent, and its response is pending or lost."""
         return self.uncertain or bool(self.carriers)
 
     def encode_with(self, session: ClientSession) -> None:
@@ -254,32 +239,27 @@ class CommandCall(Call):
         for link in self.carriers:
             link.disown(self)
         self.session.finish(self.sequence)
-        self.carriers, self.uncertain = (), False
+        self.carriers = ()
+        self.uncertain = False
         self.leave_session()
 
 
 Request: TypeAlias = CommandCall | QueryCall
-"""The type of any client request: a write or a read."""
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """Return a request that opens a client session for the pending write `waiting`.
-
-    A session lets the cluster detect retried writes. The new request has the same Raft group and
-    deadline as `waiting`.
-    """
+    """Return a call that opens a session, with the route and deadline of the write `waiting`."""
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
-    deadline, timeout = waiting.deadline, waiting.timeout
-    call = CommandCall(waiting.route, batch, SESSION_OPEN, Outcome(), deadline, timeout)
+    call = CommandCall(
+        waiting.route, batch, SESSION_OPEN, Outcome(), waiting.deadline, waiting.timeout
+    )
     call.encode_alone(repeatable=True)  # a duplicate session stays idle and expires
     return call
 
 
 def opened_session(opening: CommandCall, principal: int) -> ClientSession:
-    """Build a `ClientSession` from the cluster's response to an "open session" request. The
-    argument `opening` is that completed request. `principal` identifies the authenticated user.
-    """
+    """Return the session of the completed call `opening`, for the user with the id `principal`."""
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result
     assert isinstance(answer, OpenedSession), "SessionOpen is answered with a session"
@@ -299,7 +279,8 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
     rejection, `DeadlineExceeded` if the call is in flight or its group is `reachable`, and
     `Unavailable`. `circumstances` describes the endpoints in the message.
     """
-    name, seconds = call.request, f"{call.timeout:g} s"
+    name = call.request
+    seconds = f"{call.timeout:g} s"
     if isinstance(call, CommandCall) and call.maybe_applied:
         return UnknownOutcome(
             f"{name} was sent and not answered within {seconds}; it may or may not be applied "
@@ -329,7 +310,6 @@ def response_lost(call: Request, reason: str) -> KvorumError:
 
 
 def too_large(request: str, size: int, limit: int = REQUEST_BYTES_MAX) -> LimitExceeded:
-    """Return the error for a request that exceeds the nodes' size limit."""
     error = LimitExceeded(f"{request} has {size} bytes; the request size limit is {limit}")
     error._rule = "request_bytes_max"
     return error

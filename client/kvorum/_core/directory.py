@@ -1,6 +1,6 @@
-"""The client's list of nodes, and its search for the leader of a Raft group.
+"""The client's list of nodes, and its search for the leader of a group.
 
-The client learns who leads a group from three sources, the most reliable first:
+The client learns a group's leader from three sources, the most reliable first:
 
 1. A response from the leader itself.
 2. A hint: the leader's address in another node's rejection.
@@ -31,27 +31,19 @@ REPLACED = (
 SEARCH_SECONDS = 0.010
 """The delay between steps of a leader search. Jitter adds up to the same amount."""
 FAST_STEPS = 200
-"""The number of attempts to find a group's leader before the client starts to back off.
-
-These attempts take about three seconds, which covers several elections with the default timeouts.
+"""The steps of a leader search before it backs off. They take about three seconds, which covers
+several elections with the default timeouts.
 """
 SEARCH_GROWTH, SEARCH_SECONDS_MAX = 1.1, 0.2
-"""The backoff between attempts to find a group's leader: the factor by which the delay grows with
-each attempt, and the longest delay in seconds.
-"""
+"""The factor by which each later delay grows, and the longest delay."""
 LOST_STEPS = 24
-"""The number of failed attempts to find a group's leader after which the client also tries nodes
-that are not known to have a replica of the group.
-"""
+"""The steps after which a search also tries nodes that are not known to have a replica."""
 PROBE_SECONDS = 0.250
-"""The seconds that a search for a group's leader waits for one node to connect or respond, before
-it tries the next node.
-"""
+"""How long a search waits for one node to connect or respond before it tries the next."""
 
 
 def search_delay(steps: int) -> float:
-    """Return the seconds to wait, without jitter, before a search for a leader tries the next node.
-    `steps` is the number of nodes tried since the last successful response.
+    """Return the delay, without jitter, after `steps` unsuccessful steps of a search.
 
     >>> search_delay(FAST_STEPS), search_delay(1_000_000)
     (0.01, 0.2)
@@ -61,45 +53,40 @@ def search_delay(steps: int) -> float:
 
 
 class Directory:
-    """The client's connections to all known nodes, in order of discovery. It also tracks the
-    replicas and the leader of each group.
-    """
+    """The links to all known nodes in order of discovery, and each group's replicas and leader."""
 
     def __init__(self, endpoints: Sequence[Endpoint], jitter: Callable[[], float]) -> None:
         assert endpoints, "a client needs an endpoint"
-        self._given = frozenset(one for one in endpoints if isinstance(one, str))
-        self._links = {one: Link(one) for one in endpoints if isinstance(one, str)}
-        self.names = Resolution([one for one in endpoints if isinstance(one, DnsName)], jitter)
+        addresses = [endpoint for endpoint in endpoints if isinstance(endpoint, str)]
+        names = [endpoint for endpoint in endpoints if isinstance(endpoint, DnsName)]
+        self._given = frozenset(addresses)
+        self._links = {address: Link(address) for address in addresses}
+        self.names = Resolution(names, jitter)
         self._priorities: dict[str, int] = {}
         """The DNS priority of each resolved address."""
         self.members: set[str] = set()
         self._may_forget = False
-        """Whether `forget` needs to check for obsolete node addresses. Set when the client receives
-        a new member list or DNS result.
-        """
+        """Whether a new member list or DNS result may have made an address obsolete."""
         self._jitter = jitter
         self._leaders: dict[int, str] = {}
         self.named_at: dict[str, float] = {}
         """By address: when a redirect last named the member as a leader."""
         self._holders: dict[int, tuple[str, ...]] = {}
         self.level = 0
-        """The cluster's feature level: a version number that determines which features are enabled.
-        If nodes report different levels, this is the highest one.
-        """
+        """The highest feature level that any node has reported."""
         self._catalog_index = -1
 
     # --- Cluster information ---
 
     def learn(self, hello: ServerHello) -> dict[int, str]:
-        """Record the cluster layout from a node's handshake: node addresses, replicas and leaders.
-        Return the leader's address for each group that has one in the handshake.
-        """
+        """Record the addresses, replicas and leaders in `hello`. Return its leaders by group."""
         self.level = max(self.level, hello.level)
         table = hello.table
         if table.catalog_index > self._catalog_index:
             self._catalog_index = table.catalog_index
             self._holders = {part.group: tuple(part.replicas) for part in table.partitions}
-            self.members, self._may_forget = set(), True
+            self.members = set()
+            self._may_forget = True
         if table.catalog_index == self._catalog_index:
             self.members.update(hello.addresses)
             for address in hello.addresses:
@@ -109,9 +96,7 @@ class Directory:
         return named
 
     def looked_up(self, name: DnsName, answer: Answer, now: float) -> None:
-        """Record `answer`, the result of the DNS lookup of `name`. Add the resolved addresses to
-        the known endpoints.
-        """
+        """Add the addresses in a DNS `answer` to the known endpoints."""
         self.names.answered(name, answer, now)
         self._priorities = self.names.priorities()
         for address in self._priorities:
@@ -119,13 +104,10 @@ class Directory:
         self._may_forget = True
 
     def reset(self) -> None:
-        """Discard all connections, but keep the node addresses, and restart the DNS lookups.
-
-        The client calls this after its event loop was closed, because the old connections are then
-        unusable.
-        """
+        """Replace the links and restart the DNS lookups, because the event loop was closed."""
         for link in self._links.values():
-            link.state, link.in_flight = LinkState.IDLE, {}
+            link.state = LinkState.IDLE
+            link.in_flight = {}
         self._links = {address: Link(address) for address in self._links}
         self.names.reset()
 
@@ -135,17 +117,19 @@ class Directory:
             link.unwanted |= link.is_dead(now)
 
     def forget(self) -> list[Link]:
-        """Remove and return the connections whose addresses are obsolete.
+        """Remove and return the links whose addresses are neither configured, a member's nor in
+        DNS.
 
-        An address is obsolete if it is not configured, not a member's address and not listed in
-        DNS. A connection is kept while it is opening or has requests in flight. The caller must
-        remove the returned connections from its request queues (`Route` objects).
+        A link stays while it is opening or has requests in flight. The caller must remove the
+        returned links from its routes.
         """
         if not self._may_forget:
             return []
         named = self._given | self.members | self._priorities.keys()
         unnamed = [link for address, link in self._links.items() if address not in named]
-        idle = [one for one in unnamed if not one.in_flight and one.state is not LinkState.OPENING]
+        idle = [
+            link for link in unnamed if not link.in_flight and link.state is not LinkState.OPENING
+        ]
         for link in idle:
             link.unwanted = link.state is LinkState.READY
             del self._links[link.address]
@@ -155,11 +139,10 @@ class Directory:
 
     @staticmethod
     def identity_mismatch(link: Link, hello: ServerHello) -> str | None:
-        """Return an error message if the connection `link` reached the wrong node, otherwise None.
+        """Return the reason to close `link` if it has reached another member, or else None.
 
-        `hello` is the handshake of the node that answered. For example, the client dials the
-        address of n1, but n2 answers because a DNS record is outdated or n1 has moved. The caller
-        must then close the connection, or the client would never reach n1.
+        This happens if a DNS record is outdated or a node has moved. If the link stayed open, the
+        client would never reach the intended member.
         """
         if hello.address in ("", link.address) or link.address not in hello.addresses:
             return None
@@ -172,9 +155,7 @@ class Directory:
         return self._leaders.get(group) or next(iter(self.holders_of(group)), "")
 
     def holders_of(self, group: int) -> tuple[str, ...]:
-        """Return the addresses of the nodes known to have a replica of `group`. The node that
-        should normally be the leader comes first.
-        """
+        """Return the addresses of the known replicas of `group`, the preferred leader first."""
         return self._holders.get(group, ())
 
     def was_named_leader(self, address: str) -> bool:
@@ -190,17 +171,13 @@ class Directory:
         return not holders or address in holders
 
     def replicas(self, group: int) -> list[Link]:
-        """Return the connections to the nodes that have a replica of `group`. If those nodes are
-        unknown, return the connections to all nodes.
-        """
+        """Return the links to the replicas of `group`, or all links if those are unknown."""
         # Two members can have the same address, if a node has taken over that of a dead one.
         holders = dict.fromkeys(self.holders_of(group))
         return [self.link(address) for address in holders] or list(self._links.values())
 
     def nearest(self, links: list[Link]) -> list[Link]:
-        """Return the connections in `links` that have the best (lowest) DNS SRV priority.
-        Connections without an SRV priority are always included.
-        """
+        """Return those of `links` that have the lowest DNS SRV priority, or none at all."""
         priorities = self._priorities
         if not priorities:
             return links
@@ -212,10 +189,13 @@ class Directory:
 
     def endpoints(self) -> list[str]:
         """Return the addresses that were configured or resolved through DNS."""
-        return [one for one in self._links if one in self._given or one in self._priorities]
+        return [
+            address
+            for address in self._links
+            if address in self._given or address in self._priorities
+        ]
 
     def link(self, address: str) -> Link:
-        """Return the connection object for the node at `address`, creating it if necessary."""
         link = self._links.get(address)
         if link is None:
             link = self._links[address] = Link(address)
@@ -223,7 +203,6 @@ class Directory:
 
     @property
     def is_reachable(self) -> bool:
-        """Whether the client has an open connection to any node."""
         return any(link.state is LinkState.READY for link in self._links.values())
 
     def overload_delay(self, now: float) -> float:
@@ -231,9 +210,6 @@ class Directory:
         return shortest_overload_delay(self._links.values(), now)
 
     def all_foreign(self) -> bool:
-        """Return whether every known endpoint belongs to a cluster other than the one that this
-        client expects.
-        """
         return all(link.state is LinkState.FOREIGN for link in self._links.values())
 
     def describe(self) -> str:
@@ -256,9 +232,7 @@ class Directory:
         return [LEVEL_TOO_LOW] if needs_relay else []
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:
-        """Choose the next node to try for the requests in the queue `route`, and return its
-        connection. Return None if no connection is open or can be opened now.
-        """
+        """Set and return the next target of `route`, or return None if no link is usable now."""
         assert route.target is None, "the route has a target"
         if self.suggest(route, hint, now):
             return route.target
@@ -272,11 +246,7 @@ class Directory:
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Return the sort key of the connection `links[position]`; the lowest is tried first.
-
-            Nodes that were recently unresponsive sort last, because trying one may cost a timeout.
-            Among equally responsive nodes, those with a replica of the Raft group sort first.
-            """
+            """Sort recently unresponsive nodes last, because trying one may cost a timeout."""
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
             return link.is_avoided(now), has_no_replica
@@ -296,17 +266,14 @@ class Directory:
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
-        """Choose where to send a Raft group's requests after the current node has rejected one of
-        them. `route` is the group's request queue.
-
-        `link` is the connection to the rejecting node, and `error` is its response. Prefer the
-        leader named in `error`; otherwise try other nodes.
+        """Choose the next target after `link` has rejected a request, preferably the leader that
+        `error` names.
         """
         link.reason = error.message or "does not lead the group"
         if error.leader in self.members:
             self.named_at[error.leader] = now
         if error.code == WRONG_GROUP:
-            others = [one for one in self.holders_of(route.group) if one != link.address]
+            others = [holder for holder in self.holders_of(route.group) if holder != link.address]
             self._holders[route.group] = tuple(others)
         if route.is_spread:
             route.rejections.setdefault(link, NodeHealth()).eject(now)
@@ -325,11 +292,9 @@ class Directory:
             route.search(now + search_delay(route.steps) * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Make the node at `address` the destination of the request queue `route`, and return True.
-        `address` is the reported address of the Raft leader.
+        """Make the reported leader `address` the target of `route`, and return True.
 
-        Return False and change nothing if `address` is empty, if that node is unavailable, or if
-        the queue is for stale reads, which need no leader.
+        Return False if `address` is empty or unusable, or if the route needs no leader.
         """
         if not address or route.any_replica:
             return False
@@ -341,13 +306,7 @@ class Directory:
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Switch the request queue `route` to the next node that may have a replica of its Raft
-        group. This is for queues of stale reads, which any replica may serve, not only the leader.
-
-        `link` is the connection to the node that was tried last. The other nodes are considered in
-        round-robin order, skipping those to which the client cannot connect now. If no node
-        qualifies, `route` is unchanged.
-        """
+        """Make the next usable replica after `link` the target of `route`, if there is one."""
         links = list(self._links.values())
         after = links.index(link) + 1
         for other in links[after:] + links[: after - 1]:

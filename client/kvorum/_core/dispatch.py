@@ -7,7 +7,7 @@ production. `now` is a monotonic time in seconds, and `jitter` returns numbers i
 
 Invariants:
 
-* A pending request is in its Raft group's send queue (a `Route`), waits for a retry, or awaits a
+* A pending request is in its group's send queue (a `Route`), waits for a retry, or awaits a
   response on a connection.
 * A write that may have been applied is always resent with the same session id and sequence number.
 """
@@ -52,10 +52,7 @@ FEW_CALLS = 32
 """The most pending calls among which `wake_at` searches for the earliest deadline."""
 
 CONTACT_GROUP = -1
-"""A dummy Raft group number for requests that only wait until the client is connected.
-
-Such requests are never sent. They complete when the first handshake arrives from any node.
-"""
+"""The pseudo-group of requests that only wait for the first hello, and are never sent."""
 
 
 class ProtocolViolation(Exception):
@@ -93,9 +90,7 @@ class Dispatcher:
         self._wrong_cluster = ""
         self._is_closed = False
         self._principal = 0
-        """The numeric id of the user that this client is authenticated as, or 0 if it is anonymous.
-        A node sends this id to the client when a connection opens.
-        """
+        """The id of the authenticated user from the node's hello, or 0 if anonymous."""
         self.cluster_id = cluster_id
         self.table: RoutingTable | None = None
         self.table_type: Callable[[PartitionTable], RoutingTable] = RoutingTable
@@ -105,9 +100,8 @@ class Dispatcher:
     # --- Shell interface ---
 
     def route(self, group: int, *, any_replica: bool = False) -> Route:
-        """Return the `Route` that queues requests for `group`, creating it if necessary.
-
-        With `any_replica`, return the group's separate route for reads that need no leader.
+        """Return the route of `group`, or with `any_replica` its route for reads that need no
+        leader.
         """
         key = (group, any_replica)
         route = self._routes.get(key)
@@ -129,9 +123,6 @@ class Dispatcher:
         return self.directory.leader_of(group)
 
     def open_sessions(self) -> list[tuple[Route, ClientSession]]:
-        """Return this client's sessions, as (request queue of a Raft group, session with that
-        group) pairs.
-        """
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
@@ -145,35 +136,34 @@ class Dispatcher:
         """Return when to call `tick` and `flush` next, or None if nothing is pending."""
         if not self.pending.calls:
             return None
-        wake, is_searching = self._retries.next_at(), False
+        wake = self._retries.next_at()
+        is_searching = False
         for route in self._routes.values():
             if route.target is None and route.has_work():
-                wake, is_searching = min(wake, route.search_at), True
+                wake = min(wake, route.search_at)
+                is_searching = True
         return min(wake, self._sweep_during_search() if is_searching else self._next_sweep)
 
     def _sweep_during_search(self) -> float:
         """Return the time of the next sweep. It is later if all calls wait for slow connections,
         because the sweeps of many clients would take CPU time from their handshakes.
         """
-        calls, due = self.pending.calls, self._next_sweep
+        calls = self.pending.calls
+        due = self._next_sweep
         if len(calls) > FEW_CALLS or any(call.carriers or call.route.target for call in calls):
             return due
         deadline = min(call.deadline for call in calls)
         return max(due, min(deadline, due + self.directory.overload_delay(due)))
 
     def describe(self) -> str:
-        """Return one line that lists each node's address and connection state, for error
-        messages.
-        """
+        """Describe the state of each endpoint in one line, for error messages."""
         return self.directory.describe()
 
     # --- Calls ---
 
     def submit(self, call: Request) -> None:
-        """Queue the request `call` for sending.
-
-        Raise `Busy` if too many requests are pending. Raise `WrongCluster` if every endpoint
-        belongs to a different cluster than the expected one.
+        """Queue `call`. Raise `Busy` if too many calls are pending, or `WrongCluster` if every
+        endpoint belongs to another cluster.
         """
         if self._wrong_cluster:
             raise WrongCluster(self._wrong_cluster)
@@ -208,7 +198,8 @@ class Dispatcher:
         for call in list(self.pending.calls):
             self.give_up(call)
         self._retries = RetryQueue(self._jitter)
-        self._to_open, self._next_sweep = [], 0.0
+        self._to_open = []
+        self._next_sweep = 0.0
         self.directory.reset()
         for route in self._routes.values():
             route.reset()
@@ -216,9 +207,7 @@ class Dispatcher:
     # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Check the handshake that a node sent on a new connection. Return None to accept the
-        connection, or the reason why it must be closed.
-        """
+        """Check a node's hello. Return None to accept `link`, or the reason to close it."""
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
         if self.cluster_id and hello.cluster_id != self.cluster_id:
@@ -260,9 +249,7 @@ class Dispatcher:
         return None
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """Handle the failure or end of the connection `link`. Queue its unanswered requests for
-        resending, and fail the writes that are not safe to resend.
-        """
+        """Requeue the calls in flight on `link`, and fail the writes that are unsafe to resend."""
         if not link.unwanted:
             self.directory.names.refresh_soon(now)
         self._log_broken(link, reason)
@@ -293,10 +280,8 @@ class Dispatcher:
             log("cannot connect to %s: %s", link.address, reason)
 
     def unauthenticated(self, reason: str) -> None:
-        """Handle a node's rejection of the client's credentials.
-
-        If a connection to another node is open, do nothing, because that node may still serve the
-        client. Otherwise fail all pending calls.
+        """Fail all pending calls after a rejected login, unless another node is connected and may
+        still serve the client.
         """
         if not self.directory.is_reachable:
             self.pending.fail_all(Unauthenticated(reason), reason)
@@ -363,17 +348,13 @@ class Dispatcher:
                     self._session_opened(route)
 
     def _keep_waiting(self, link: Link, group: int, now: float) -> None:
-        """Record that the node on the connection `link` is still running a long query for the Raft
-        group `group`, so that the client does not resend the query to another node.
-        """
+        """Record that a long query is still running, so that it is not resent to another node."""
         for route in self._routes.values():
             if route.group == group and route.target is link:
                 route.responded_at = now
 
     def tick(self, now: float) -> None:
-        """Run the periodic checks. Queue the retries that are due, fail the calls that are past
-        their deadline, and stop using nodes that do not respond.
-        """
+        """Queue the retries that are due, fail overdue calls, and leave unresponsive nodes."""
         for call in self._retries.due(now):
             call.route.requeue([call])
         if now < self._next_sweep:
@@ -410,9 +391,7 @@ class Dispatcher:
             self._drop_target(link, now)
 
     def stalled(self, since: float, now: float) -> None:
-        """Extend the deadlines of all pending calls, because the event loop was blocked or
-        overloaded from `since` to `now`.
-        """
+        """Extend all deadlines, because the event loop was blocked from `since` to `now`."""
         self.pending.extend(since, now)
 
     # --- Sending ---
@@ -443,11 +422,7 @@ class Dispatcher:
             yield target
 
     def _ready_target(self, route: Route, now: float) -> Link | None:
-        """Return the connection on which to send the requests in the queue `route`, or None if none
-        is usable yet.
-
-        Choose a node and start connecting to it if necessary.
-        """
+        """Return the route's target if it can be used now. Choose and dial one if necessary."""
         target = route.target
         if target is None:
             if now < route.search_at:
@@ -489,13 +464,11 @@ class Dispatcher:
         """Queue the opening of a session, unless one is pending, with the deadline of the write
         `waiting`.
         """
-        # The group uses the session to detect retried writes and apply them only once, so this
-        # request goes to the front of the write queue.
         if route.opening is not None:
             return
         route.opening = session_opening(waiting)
         self.pending.calls[route.opening] = None
-        route.requeue([route.opening])
+        route.requeue([route.opening])  # at the front, because the other writes need the session
 
     def _session_opened(self, route: Route) -> None:
         assert route.opening is not None, "no session was being opened"
@@ -566,11 +539,8 @@ class Dispatcher:
         return False
 
     def _retry_without_session(self, call: CommandCall) -> bool:
-        """Prepare to resend the write `call` after its client session has expired. Return whether
-        the caller should resend it.
-
-        If the write may already have been applied, complete `call` with an `UnknownOutcome` error
-        and return False.
+        """Prepare to resend `call` after its session has expired, and return True. Return False if
+        the call is finished or had to fail.
         """
         if call.promise.done():
             return False
@@ -602,9 +572,8 @@ class Dispatcher:
         return all(carrier.suspect for carrier in call.carriers)
 
     def _review_target(self, route: Route, has_overdue: bool, now: float) -> None:
-        """Switch the request queue `route` to another node if its current node is unresponsive.
-
-        A node is unresponsive if connecting to it takes too long, or if it has stopped responding.
+        """Search for another target if the current one is slow to connect or has stopped
+        responding.
         """
         target = route.target
         if target is None:
@@ -651,14 +620,12 @@ def _hides_outcome(call: Request, error: wire.Error) -> bool:
 
 
 def _is_session_full(call: Request, error: wire.Error) -> bool:
-    """Return whether a node rejected the pending write `call` because the client's session is full.
-    A session stores the results of recent writes for retries, up to `session_bytes_max` bytes.
-    """
+    """Return whether `call` was rejected because its session stores too many results."""
     return rule_of(error) == "session_bytes_max" and not call.promise.done()
 
 
 def _may_release_sequence(call: Request, error: wire.Error) -> bool:
-    """Return whether `call` must wait for expiry, and cannot have been applied."""
+    """Return whether `call` was delayed because key expiry lags, and cannot have been applied."""
     return (
         error.rule == EXPIRY_LAG
         and isinstance(call, CommandCall)

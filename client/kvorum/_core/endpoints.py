@@ -18,11 +18,7 @@ ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
 def endpoints_of(
     given: str | Sequence[str] | None, variables: Mapping[str, str]
 ) -> tuple[Endpoint, ...]:
-    """Parse the endpoints that the application passed. If it passed None, use the environment
-    variable `KVORUM_ENDPOINTS`. If that is unset or empty, use `DEFAULT_ENDPOINTS`.
-
-    `given` is the application's argument, and `variables` is the environment.
-    """
+    """Parse `given`, or if it is None, `KVORUM_ENDPOINTS` in `variables` or the default."""
     if given is not None:
         return parse_endpoints(given)
     try:

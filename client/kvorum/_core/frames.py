@@ -3,8 +3,8 @@
 Queued requests for the same node are sent together, because many small frames would cost more
 system calls, wake-ups and fsyncs.
 
-Within a frame, the writes for a Raft group are grouped into batches. A batch is built by
-concatenating writes that are already encoded as protobuf. So that a batch fits into one Raft log
+Within a frame, the writes for a group are grouped into batches. A batch is built by
+concatenating writes that are already encoded as protobuf. So that a batch fits into one log
 entry, it is limited to 1,024 writes and 1 MiB. A larger write forms a batch of its own.
 
 Urgent writes, such as lease renewals, form a separate batch that is marked as urgent and precedes
@@ -28,13 +28,10 @@ FRAME_REQUESTS_MAX = 1024
 def next_frame(
     route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
 ) -> bytes | None:
-    """Remove a batch of requests from the queue `route`, and return them as one serialized message.
+    """Remove calls from `route`, and return them as a frame for `link`, or None if none is ready.
 
-    The message is for the connection `link`. Return None if no request can be sent now.
-
-    `prepare` is called to encode each write that is not encoded yet. It returns False if the write
-    cannot be sent yet. That write and the writes behind it stay in the queue, but reads are still
-    sent.
+    `prepare` encodes a write, or returns False if the write must wait. That write and those behind
+    it then stay queued, but reads are still sent.
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:
@@ -59,11 +56,7 @@ def next_frame(
 
 
 class Packer:
-    """Combines serialized protobuf messages for the same node, so that they are sent as one
-    message.
-
-    This works because concatenated protobuf messages parse as one message.
-    """
+    """Joins the frames for each node. Concatenated protobuf messages parse as one message."""
 
     __slots__ = ("_frames",)
 
@@ -71,13 +64,7 @@ class Packer:
         self._frames: dict[Link, bytes] = {}
 
     def add(self, link: Link, frame: bytes) -> bytes:
-        """Add the serialized message `frame` to the send buffer of the connection `link`.
-
-        Return the bytes that must be sent now because the buffer is full, if any.
-
-        Normally, `frame` is appended to the buffer and the result is `b""`. If the buffer would
-        exceed the frame size limit, its contents are returned and `frame` starts a new buffer.
-        """
+        """Buffer `frame`. If it does not fit, return the earlier frames, which must be sent now."""
         waiting = self._frames.get(link)
         if waiting is None:
             self._frames[link] = frame
@@ -89,10 +76,7 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return the buffered data that still has to be sent, as `(connection, bytes)` pairs.
-
-        Call this once, after the last call to `add`. It does not clear the buffers.
-        """
+        """Return the buffered frames. Call this once, after the last `add`."""
         return self._frames.items()
 
 
@@ -144,9 +128,7 @@ def _take_queries(
 
 
 def _carry(call: Request, link: Link, now: float) -> int:
-    """Record that `call` is being sent on the connection `link`. Return a new request id, by which
-    the response is matched to the call.
-    """
+    """Record that `call` is sent on `link`, and return the id that its response will have."""
     number = link.last_id = link.last_id + 1
     link.in_flight[number] = call
     call.carriers = (*call.carriers, link) if call.carriers else (link,)

@@ -24,22 +24,19 @@ leader would not have been replaced yet.
 """
 ROUND_TRIP_SECONDS_MAX = 1.0
 DEAD_STREAM_SECONDS = 3.0
-"""The seconds without any message from an unresponsive node after which the client closes the
-connection and opens a new one.
-
-This is needed because a connection can break without reporting an error, for example after a fork.
+"""How long a suspect node may be silent before the client reconnects. A connection can break
+without an error, for example after a fork.
 """
 DEAD_STREAM_SECONDS_MAX = 24.0
 """That time doubles up to this limit while new connections are silent too. A slow write could
 otherwise never complete.
 """
 AVOID_SUSPECT_SECONDS = 1.0
-"""The seconds for which the client prefers other nodes after a node has stopped responding."""
+"""How long other nodes are preferred to one that has stopped responding."""
 
 
 def backoff(attempts: int, jitter: float) -> float:
-    """Return the seconds to wait before a retry. The delay doubles with each attempt, up to a
-    limit, and is multiplied by `jitter`, a random number from 0 to 1.
+    """Return the exponential delay before a retry. `jitter` is a random number from 0 to 1.
 
     >>> backoff(1, 1.0), backoff(3, 0.5), backoff(40, 1.0)
     (0.02, 0.04, 1.0)
@@ -56,10 +53,7 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """The state of the client's connection to one node.
-
-    Requests can be in flight only in the `LinkState.READY` state.
-    """
+    """The connection to one node. Requests can be in flight only while it is READY."""
 
     __slots__ = (
         "address",
@@ -107,13 +101,10 @@ class Link:
         return f"<Link {self.address} {self.state.name}>"
 
     def dialable(self, now: float) -> bool:
-        """Return whether this connection is closed and its reconnect delay has passed."""
         return self.state is LinkState.IDLE and self.retry_at <= now
 
     def mark_suspect(self, now: float) -> None:
-        """Record that the node may have failed, because its responses are overdue. The client then
-        prefers other nodes for a while.
-        """
+        """Record that the node's responses are overdue, and prefer other nodes for a while."""
         assert self.state is LinkState.READY, f"{self!r} is not ready"
         if self.received_at - self.changed_at > DEAD_STREAM_SECONDS_MAX:
             self.dead_seconds = DEAD_STREAM_SECONDS
@@ -126,13 +117,11 @@ class Link:
         self.health.eject(now)
 
     def is_avoided(self, now: float) -> bool:
-        """Return whether this node was recently unresponsive, so that others are preferred."""
         return self.suspect and now < self.avoided_until
 
     def is_dead(self, now: float) -> bool:
-        """Return whether to close this connection because the node has sent nothing for too long.
-        Return False while a write that cannot be resent still awaits its response on this
-        connection.
+        """Return whether to close this silent connection. It stays open while a write that cannot
+        be resent awaits its response.
         """
         return (
             self.suspect
@@ -152,7 +141,7 @@ class Link:
         self.changed_at = now
 
     def become_ready(self, now: float) -> None:
-        """Mark the connection as ready, because the node's handshake has arrived."""
+        """Record that the node's hello has arrived."""
         assert self.state is LinkState.OPENING, f"{self!r} was not being opened"
         assert not self.in_flight, "no request is sent before the hello"
         self.state = LinkState.READY
@@ -163,18 +152,13 @@ class Link:
         self.reason = ""
 
     def become_foreign(self, reason: str) -> None:
-        """Record that the node on this connection belongs to a cluster other than the one that the
-        client expects.
-        """
         assert self.state is LinkState.OPENING, "only a hello identifies the cluster"
         self.state = LinkState.FOREIGN
         self.reason = reason
 
     def become_idle(self, reason: str, now: float, jitter: float) -> list[Request]:
-        """Mark this connection as closed, and set the earliest time to reconnect. Return the calls
-        that still awaited a response, oldest first.
-
-        This is called when the connection ends or fails to open.
+        """Record that the connection has ended or failed to open, and set the time to reconnect.
+        Return the calls that were in flight, oldest first.
         """
         assert self.state in (LinkState.OPENING, LinkState.READY), f"{self!r} had no stream"
         self.retry_at = now + max(backoff(self.failures, jitter), self.overload_delay(now) * jitter)
@@ -191,23 +175,17 @@ class Link:
         return lost
 
     def disown(self, call: Request) -> None:
-        """Stop waiting for the response to the request `call` on this connection. If the response
-        still arrives, it is discarded.
-        """
+        """Discard any later response to `call` on this connection."""
         for number, carried in self.in_flight.items():
             if carried is call:
                 self.in_flight[number] = call.settled_copy()
 
     def describe(self) -> str:
-        """Return the node's address and the state of this connection, for use in an error message.
-        An example is "10.0.0.7:7400 does not answer".
-        """
+        """Return a phrase for error messages, such as "10.0.0.7:7400 does not answer"."""
         return f"{self.address} {self.condition()}"
 
     def condition(self) -> str:
-        """Return the state of this connection as a short phrase, such as "connected" or "does not
-        answer". In error messages, the phrase follows the node's address.
-        """
+        """Return the part of `describe` that follows the address."""
         match self.state:
             case LinkState.READY if self.suspect:
                 return "does not answer"

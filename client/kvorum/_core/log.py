@@ -21,7 +21,7 @@ class SilentLog:
     """A logger that discards all messages."""
 
     def debug(self, message: str, /, *arguments: object) -> None:
-        """Do nothing. This is a no-op replacement for `logging.Logger.debug`."""
+        """Do nothing."""
 
     info = warning = debug
 

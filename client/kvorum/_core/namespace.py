@@ -57,30 +57,22 @@ class Namespace:
                 f"the namespace {name!r} contains a brace or a zero byte; remove it"
             )
         self.prefix = encoded + SEPARATOR
-        """The prefix of all keys in the namespace."""
         self._end = prefix_end(self.prefix)
         self._length = len(self.prefix)
 
     # --- Keys ---
 
     def key(self, key: bytes) -> bytes:
-        """Return `key` with the client's namespace prefix prepended.
-
-        Return `key` unchanged if it is empty or starts with a zero byte, which marks an internal
-        key.
-        """
+        """Return `key` with the prefix, unless it is empty or reserved."""
         # An empty key must stay empty, so that the cluster rejects it.
         return self.prefix + key if key and not key.startswith(RESERVED) else key
 
     def range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-        """Prepend the client's namespace (a key prefix) to both bounds of a key range, and return
-        the new bounds.
-
-        A range without an upper bound ends at the end of the namespace.
-        """
+        """Return the bounds with the prefix. An open range ends with the namespace."""
         if not range_end or key.startswith(RESERVED):
             return self.key(key), range_end
-        return self.prefix + key, self._end if range_end == TO_THE_END else self.prefix + range_end
+        end = self._end if range_end == TO_THE_END else self.prefix + range_end
+        return self.prefix + key, end
 
     def _strip(self, key: bytes) -> bytes:
         return key if key.startswith(RESERVED) else key[self._length :]
@@ -90,15 +82,13 @@ class Namespace:
         prefix.
         """
         if key.startswith(RESERVED):
+            # The name follows the second zero byte, and may be enclosed in a hash tag.
             key = b"".join(key.split(b"\x00", 3)[2:3]).removeprefix(b"{")
         return key.startswith(self.prefix)
 
     # --- Requests ---
 
     def command(self, batch: wire.CommandBatch) -> wire.CommandBatch:
-        """Return a copy of the write request `batch`, with the client's namespace prefix added to
-        every key.
-        """
         sent = wire.CommandBatch()
         sent.CopyFrom(batch)
         for submission in sent.submissions:
@@ -112,7 +102,6 @@ class Namespace:
         return sent
 
     def query(self, query: wire.Query) -> wire.Query:
-        """Return a copy of the read request `query`, with the namespace prefix on its keys."""
         sent = wire.Query()
         sent.CopyFrom(query)
         match sent.WhichOneof("query"):
@@ -135,9 +124,6 @@ class Namespace:
         return sent
 
     def watch(self, create: WatchCreate) -> WatchCreate:
-        """Return a copy of the watch request `create`, with the namespace prefix added to its
-        keys.
-        """
         sent = WatchCreate()
         sent.CopyFrom(create)
         self._send_range(sent)
@@ -185,9 +171,7 @@ class Namespace:
     # --- Responses ---
 
     def answer(self, result: wire.Result) -> wire.Result:
-        """Remove the client's namespace prefix from every key in a node's response. Modify `result`
-        in place, and return it.
-        """
+        """Strip the prefix from the keys of `result` in place, and return it."""
         match result.WhichOneof("result"):
             case "put":
                 result.put.key = self._strip(result.put.key)
@@ -219,9 +203,7 @@ class Namespace:
         return result
 
     def event(self, event: WatchEvent) -> WatchEvent:
-        """Remove the client's namespace prefix from the keys in the watch event `event`, in place.
-        Return the event.
-        """
+        """Strip the prefix from the keys of `event` in place, and return it."""
         self._strip_items([event.item])
         if event.HasField("previous"):
             self._strip_items([event.previous])
@@ -233,9 +215,7 @@ class Namespace:
 
 
 class NamespacedTable(RoutingTable):
-    """A table that maps keys to partitions, for a client that has a namespace (a key prefix). The
-    table adds the prefix to each key before the lookup.
-    """
+    """A routing table that adds the namespace's prefix before each lookup."""
 
     __slots__ = ("_namespace",)
 

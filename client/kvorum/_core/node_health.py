@@ -13,25 +13,19 @@ EJECTION_RESET_SECONDS = 30.0
 
 
 class NodeHealth:
-    """Tracks whether a node is ejected (excluded from load balancing) because it has failed.
-
-    `now` is a monotonic time in seconds.
-    """
+    """Tracks whether a node is ejected. `now` is a monotonic time in seconds."""
 
     __slots__ = ("_ejections", "_restored_at", "_until", "is_good")
 
     def __init__(self) -> None:
         self.is_good = True
-        """Whether the node is included in load balancing. False from a failure until the node
-        responds successfully again.
-        """
+        """False from a failure until the node's next successful response."""
         self._ejections = 0
         self._until = 0.0
         self._restored_at = 0.0
 
     def eject(self, now: float) -> None:
-        """Exclude the node from load balancing for a backoff period, because it has failed. Do
-        nothing if the previous backoff period has not ended.
+        """Start the next ejection period, unless one is still running.
 
         >>> health = NodeHealth()
         >>> health.eject(100.0)
@@ -48,20 +42,16 @@ class NodeHealth:
         self._until = now + min(pause, EJECTION_SECONDS_MAX)
 
     def may_be_probed(self, now: float) -> bool:
-        """Return whether this node, which was excluded from load balancing after a failure, has
-        waited long enough to be sent a test request. Return False for a healthy node.
-        """
         return not self.is_good and now >= self._until
 
     def probe(self, now: float) -> None:
-        """Record that a test request was sent to this failed node, to see if it has recovered.
-
-        The node stays excluded from load balancing until it responds.
-        """
+        """Record that a probe was sent. It counts as a failure until the node responds."""
         assert self.may_be_probed(now), "it is not time for a probe"
         self.eject(now)
 
     def restore(self, now: float) -> None:
-        """Include the node in load balancing again, because it has responded successfully."""
+        """End the ejection, because the node has responded."""
         if not self.is_good:
-            self.is_good, self._until, self._restored_at = True, 0.0, now
+            self.is_good = True
+            self._until = 0.0
+            self._restored_at = now

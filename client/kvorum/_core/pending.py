@@ -21,19 +21,14 @@ class PendingCalls:
         self.calls: dict[Request, None] = {}
 
     def check_capacity(self, calls: int = 1) -> None:
-        """Raise `Busy` if new requests would exceed the client's limit of pending requests. `calls`
-        is the number of new requests.
-
-        Checking before a request is built keeps mass rejections cheap.
+        """Raise `Busy` if `calls` more would exceed the limit. Checking before a request is built
+        keeps mass rejections cheap.
         """
         if len(self.calls) + calls > PENDING_CALLS_MAX:
             raise Busy(f"{PENDING_CALLS_MAX} calls are pending in this client; await some of them")
 
     def extend(self, since: float, now: float) -> None:
-        """Postpone the deadlines of pending requests by the time that the event loop was blocked.
-
-        The loop was blocked from `since` to `now`.
-        """
+        """Postpone each deadline by the time for which its call was affected by a blocked loop."""
         for call in self.calls:
             call.deadline += now - max(since, call.deadline - call.timeout)
 
@@ -46,16 +41,13 @@ class PendingCalls:
             call.session.finish(call.sequence)
 
     def succeed(self, call: Request, value: object) -> None:
-        """Stop tracking the request `call`, and set `value` as the result of its future."""
         self.give_up(call)
         if not call.promise.done():
             call.promise.set_result(value)
 
     def fail(self, call: Request, error: KvorumError) -> None:
-        """Stop tracking the request `call`, and set `error` as the exception of its future.
-
-        If the request was to open a session and the error is permanent, the commands that wait for
-        the session fail too.
+        """Complete `call` with `error`. A permanent failure to open a session also fails the writes
+        that wait for that session.
         """
         self.give_up(call)
         if call.promise.done():
@@ -85,11 +77,7 @@ class PendingCalls:
         assert not self.calls, "a closed client has no calls"
 
     def expire(self, session: ClientSession) -> None:
-        """Mark the client session `session` as expired.
-
-        Prepare its pending writes for resending in a new session, by clearing their session and
-        sequence number. Skip the writes that may already have been applied.
-        """
+        """Mark `session` as expired, and prepare its pending writes for a new session."""
         session.expired = True
         # A new session would not detect a duplicate of a write that may have been applied. The
         # dispatcher fails such a write with `UnknownOutcome` when the cluster rejects its retry.

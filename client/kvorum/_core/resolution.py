@@ -2,8 +2,8 @@
 
 A name is resolved on demand, and again when its TTL has expired or an endpoint has failed. An idle
 client sends no queries. The last good result is kept while DNS fails, because a stale address costs
-only a failed connection. `now` is a monotonic time in seconds, and `jitter` returns numbers in [0,
-1).
+only a failed connection. `now` is a monotonic time in seconds, and `jitter` returns numbers in
+[0, 1).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -23,10 +23,7 @@ not time out while it waits for the next lookup.
 ADDRESSES_MAX = 256
 """The maximum number of addresses per name; further records are ignored."""
 ZERO_WEIGHT = 0.01
-"""The weight to use for a DNS SRV record whose weight is 0.
-
-RFC 2782 gives such a record a very small chance of being selected before the others.
-"""
+"""The weight of an SRV record with weight 0, to which RFC 2782 gives a very small chance."""
 
 
 class _NameState:
@@ -38,7 +35,6 @@ class _NameState:
         self.records: tuple[Record, ...] = ()
         self.started_at = self.due_at = float("-inf")
         self.is_in_flight = False
-        """Whether a lookup is in flight."""
         self.failures = 0
         self.error_text = "was not looked up"
 
@@ -54,26 +50,23 @@ class Resolution:
         return bool(self._names)
 
     def due(self, now: float) -> list[DnsName]:
-        """Return the DNS names that need a lookup now, and mark those lookups as in flight. The
-        caller must perform each lookup and pass its result to the `answered` method.
-        """
+        """Return the names to look up now. The caller must pass each result to `answered`."""
         due = []
         for name, known in self._names.items():
             if known.due_at <= now and not known.is_in_flight:
-                known.is_in_flight, known.started_at = True, now
+                known.is_in_flight = True
+                known.started_at = now
                 due.append(name)
         return due
 
     def reset(self) -> None:
         """Discard the DNS lookups in flight, and schedule every name to be resolved again."""
         for known in self._names.values():
-            known.is_in_flight, known.due_at = False, float("-inf")
+            known.is_in_flight = False
+            known.due_at = float("-inf")
 
     def answered(self, name: DnsName, answer: Answer, now: float) -> None:
-        """Record `answer`, the result of the DNS lookup of `name`.
-
-        If the lookup failed, keep the old records and schedule a retry.
-        """
+        """Record a lookup's result. After a failure, keep the old records and schedule a retry."""
         known = self._names[name]
         assert known.is_in_flight, f"no lookup of {name} is in flight"
         known.is_in_flight = False
@@ -95,10 +88,7 @@ class Resolution:
             known.due_at = min(known.due_at, max(now, known.started_at + REFRESH_SECONDS_MIN))
 
     def priorities(self) -> dict[str, int]:
-        """Return a dict from each resolved address to its DNS SRV priority.
-
-        The dict's keys are in the order in which the client should try them.
-        """
+        """Return the SRV priority of each resolved address, in the order in which to try them."""
         found: dict[str, int] = {}
         for known in self._names.values():
             for record in known.records:

@@ -38,11 +38,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Decoder(Generic[T_co]):
-    """Specifies how to convert the protobuf response to one kind of request to a Python result.
-
-    `arm` is the protobuf oneof field that the response must have. `decode` is the conversion
-    function.
-    """
+    """Converts the result of one kind of request. `arm` is the oneof field that it must have."""
 
     arm: str
     decode: Callable[[wire.Result], T_co]
@@ -56,8 +52,6 @@ class Decoder(Generic[T_co]):
 
 @dataclass(frozen=True, slots=True)
 class OpenedSession:
-    """The response to opening a client session, which lets the cluster detect retried writes."""
-
     session: int
     idle_ms: int
     window: int
@@ -142,12 +136,18 @@ def _accounts(result: wire.Result) -> Accounts:
         tuple(
             Role(
                 role.name,
-                tuple(Grant(one.key, one.range_end, one.read, one.write) for one in role.grants),
+                tuple(
+                    Grant(grant.key, grant.range_end, grant.read, grant.write)
+                    for grant in role.grants
+                ),
                 tuple(role.capabilities),
             )
             for role in found.roles
         ),
-        tuple(RevokedCertificate(one.serial, one.name) for one in found.revoked_certificates),
+        tuple(
+            RevokedCertificate(revoked.serial, revoked.name)
+            for revoked in found.revoked_certificates
+        ),
     )
 
 
@@ -156,7 +156,8 @@ def _membership(result: wire.Result) -> Membership:
     names = {member.identity: member.name for member in message.members}
     reports = {report.group: report for report in message.reports}
     eligible = sum(
-        not (one.learner or one.draining or one.leaving_since) for one in message.members
+        not (member.learner or member.draining or member.leaving_since)
+        for member in message.members
     )
     groups = tuple(
         _group_members(placement, reports.get(placement.group), names, eligible)
@@ -165,14 +166,14 @@ def _membership(result: wire.Result) -> Membership:
     return Membership(
         members=_members(result),
         expected=tuple(
-            ExpectedMember(one.name, one.address, one.learner, names.get(one.replaces, ""))
-            for one in message.expected
+            ExpectedMember(node.name, node.address, node.learner, names.get(node.replaces, ""))
+            for node in message.expected
         ),
         groups=groups,
         level=message.level,
         # Nodes before release 0.4 do not report the number.
         replicas=message.replicas
-        or max((len(one.voters) for one in groups if one.group), default=0),
+        or max((len(members.voters) for members in groups if members.group), default=0),
     )
 
 
@@ -278,16 +279,13 @@ SESSION_CLOSE: Decoder[None] = Decoder("session_close", lambda result: None)
 
 
 def deleted_range(message: wire.DeleteRangeResult) -> DeleteRangeResult:
-    """Convert the protobuf response to a `delete_range` request to a `DeleteRangeResult`."""
     return DeleteRangeResult(
         message.revision, message.deleted, tuple(map(item_of, message.previous))
     )
 
 
 def txn_result(message: wire.TxnResult, txn: Txn) -> TxnResult:
-    """Convert the protobuf response `message` to a `TxnResult`. The original request `txn` is
-    needed because the response does not show whether a read was a `Get` or a `Scan`.
-    """
+    """Convert `message`. Only the request `txn` shows whether a read was a `Get` or a `Scan`."""
     branch = txn.then if message.succeeded else txn.otherwise
     return TxnResult(message.succeeded, message.revision, _results(message.results, branch))
 

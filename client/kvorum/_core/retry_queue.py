@@ -14,7 +14,7 @@ from kvorum_proto.command_pb2 import Error
 
 
 class RetryQueue:
-    """Holds the requests that nodes have rejected, until it is time to retry them."""
+    """A heap of rejected calls, ordered by the time of their retry."""
 
     def __init__(self, jitter: Callable[[], float]) -> None:
         self._jitter = jitter

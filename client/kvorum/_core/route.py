@@ -1,4 +1,4 @@
-"""A route: the client's queue of requests for one Raft group, and the node to send them to.
+"""A route: the client's queue of requests for one group, and the node to send them to.
 
 That node is called the target. The target is trusted if it has served a request for the group or
 was reported as the leader. An untrusted target gets only one request until it responds. Trying a
@@ -21,23 +21,16 @@ from kvorum._core.node_health import NodeHealth
 from kvorum._core.session import ClientSession
 
 REDIRECTS_MAX = 3
-"""The maximum number of consecutive redirects to another leader that the client follows.
-
-After that, the client looks for the leader by trying the nodes one by one.
-"""
+"""The consecutive redirects that a client follows before it tries the nodes one by one."""
 LOG_TIME_SECONDS = 3.0
-"""The seconds for which the client uses a timestamp from the Raft leader to estimate the leader's
-current clock. An older timestamp is ignored.
-"""
+"""How long a leader's reported log time is used to estimate its current one."""
 NEVER = float("-inf")
 ALL_WAITING = 1 << 30
-"""A value of `Route.share` that means "no limit": send all queued requests to the same node."""
+"""The `Route.share` that sends all queued requests to one node."""
 
 
 class Route:
-    """The client's queue of requests for one Raft group, and the node to send them to. Times are in
-    seconds.
-    """
+    """The queued requests for one group, and their target. Times are in seconds."""
 
     __slots__ = (
         "any_replica",
@@ -87,36 +80,25 @@ class Route:
         self.redirects = 0
         self.cursor = 0
         self.steps = 0
-        """The number of attempts that the client has made to find a node that serves this Raft
-        group. It is reset to 0 when such a node is found.
-        """
+        """The number of nodes tried since one last served this group."""
         self.term = self.revision = self.commit = 0
         """The term, revision and commit index in the group's latest response."""
         self.log_time = 0
         self.log_time_received_at = NEVER
         self.is_spread = False
         self.rejections: dict[Link, NodeHealth] = {}
-        """The backoff state of each node that has rejected a read for this Raft group, keyed by the
-        connection to the node. Load balancing avoids such a node for a while.
-        """
+        """The backoff of each node that has rejected a read, which load balancing avoids."""
         self.share = ALL_WAITING
-        """The maximum number of queued requests to send in the next message.
-
-        The load balancer sets it to divide reads among the replicas.
-        """
+        """The most requests in the next frame. The load balancer sets it to divide reads."""
         self.is_probing = False
         """Whether the next read is sent to two nodes: to a failed node, to test whether it has
         recovered, and to a healthy node, in case it has not.
         """
 
     def has_work(self) -> bool:
-        """Return whether any call is queued."""
         return bool(self.commands or self.queries or self.urgent)
 
     def enqueue(self, call: Request) -> None:
-        """Append `call` to the send queue for its kind: reads, high-priority writes (such as lease
-        renewals) or other writes.
-        """
         call.queued = True
         self._queue_of(call).append(call)
 
@@ -134,7 +116,6 @@ class Route:
                 queue.popleft().queued = False
 
     def set_target(self, link: Link, now: float, *, trusted: bool) -> None:
-        """Send this group's requests on the connection `link` from now on."""
         self.target = link
         self.trusted = trusted or self.any_replica
         self.targeted_at = now
@@ -142,9 +123,7 @@ class Route:
         self.log_time_received_at = NEVER
 
     def search(self, at: float) -> None:
-        """Forget which node this group's requests are sent to, so that the client searches for the
-        group's leader again. The search starts no earlier than the event loop time `at`.
-        """
+        """Drop the target, and search for a new one from the time `at`."""
         self.target = None
         self.trusted = False
         self.log_time_received_at = NEVER
@@ -152,11 +131,7 @@ class Route:
         self.search_at = at
 
     def reset(self) -> None:
-        """Empty this Raft group's request queue, and forget which node to send requests to.
-
-        The removed requests get no result or error from this method. The client session, which
-        deduplicates retried commands, stays valid.
-        """
+        """Drop the target and the queued calls, without completing them. Keep the session."""
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
         self.opening = None
@@ -164,9 +139,7 @@ class Route:
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
-        """Record that the node on the connection `link` has served a request for this Raft group,
-        so that the client can choose that node for later requests.
-        """
+        """Record that `link` has served a request for this group."""
         if self.is_spread:
             link.health.restore(now)
             if link in self.rejections:
@@ -195,21 +168,19 @@ class Route:
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None
 
     def requeue(self, calls: list[Request]) -> None:
-        """Put the requests `calls` back at the front of their send queues, keeping their order."""
+        """Put `calls` back at the front of their queues, keeping their order."""
         for call in reversed(calls):
             if not call.queued:
                 call.queued = True
                 self._queue_of(call).appendleft(call)
 
     def silent(self, now: float, wait_timeout: float) -> bool:
-        """Return whether the node chosen for this Raft group's requests has sent no response in the
-        last `wait_timeout` seconds.
-        """
+        """Return whether the target has sent no response for `wait_timeout` seconds."""
         return now - max(self.targeted_at, self.responded_at) > wait_timeout
 
 
 def requeue(calls: list[Request]) -> None:
-    """Put calls back at the front of their groups' request queues."""
+    """Put `calls` back at the front of their routes' queues."""
     routes: dict[Route, list[Request]] = {}
     for call in calls:
         routes.setdefault(call.route, []).append(call)

@@ -1,4 +1,4 @@
-"""Find the Raft groups that store a key, a key range or the keys of a txn.
+"""Find the groups that store a key, a key range or the keys of a txn.
 
 Each key is hashed to a 64-bit number, its token (see `kvorum_proto.wire.tokens`). The nodes send
 the client a partition table, which maps ranges of tokens to groups. That mapping never changes, so
@@ -26,9 +26,9 @@ def share_a_tag(start: bytes, range_end: bytes) -> bool:
     False
     """
     length = 0
-    for one, other in zip(start, range_end, strict=False):
-        if one != other:
-            if other == one + 1 and len(range_end) == length + 1:  # a prefix range
+    for start_byte, end_byte in zip(start, range_end, strict=False):
+        if start_byte != end_byte:
+            if end_byte == start_byte + 1 and len(range_end) == length + 1:  # a prefix range
                 length += 1
             break
         length += 1
@@ -108,14 +108,12 @@ class RoutingTable:
         return self._groups[self._groups.index(group)]
 
     def tokens_of(self, group: int) -> TokenRange:
-        """Return the first and last key hash of the partition that the Raft group `group`
-        stores.
-        """
-        place = self._groups.index(group)
-        return TokenRange(self._firsts[place], [*self._firsts[1:], TOKENS][place] - 1)
+        """Return the first and last token of the partition of `group`."""
+        position = self._groups.index(group)
+        ends = [*self._firsts[1:], TOKENS]
+        return TokenRange(self._firsts[position], ends[position] - 1)
 
     def group_of(self, key: bytes) -> int:
-        """Return the group that serves `key`."""
         if self._single:
             return self._single
         return self._groups[bisect_right(self._firsts, token_of(key)) - 1]
@@ -127,10 +125,7 @@ class RoutingTable:
         return (self.group_of(start),)
 
     def group_of_txn(self, txn: wire.Txn) -> int:
-        """Return the Raft group that serves all keys of the request `txn`.
-
-        Raise `SeveralPartitions` if the keys are in more than one partition.
-        """
+        """Return the group of all keys of `txn`, or raise `SeveralPartitions`."""
         groups = {self.group_of(key) for key in keys_of(txn)}
         if len(groups) > 1 or (len(self._groups) > 1 and has_wide_range(txn)):
             raise SeveralPartitions(

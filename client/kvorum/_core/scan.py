@@ -1,4 +1,4 @@
-"""Read a range of keys page by page from one or more Raft groups.
+"""Read a range of keys page by page from one or more groups.
 
 Keys are distributed by hash, so a range generally spans all groups. Their items are merged by key.
 
@@ -104,7 +104,8 @@ async def _pages_of_group(
 ) -> AsyncIterator[list[Item]]:
     page_query = query
     while True:
-        found, page = list(page.items), replace(page, items=())
+        found = list(page.items)
+        page = replace(page, items=())  # lets the caller free the items
         if found:
             yield found
         if not page.more:
@@ -147,9 +148,7 @@ async def _merge(
 
 
 def _up_to(end: bytes, page: Sequence[Item], *, reverse: bool) -> list[Item]:
-    """Return the leading items of the sorted `page`, up to and including the key `end`. `reverse`
-    means that `page` is in descending key order.
-    """
+    """Return the leading items of the sorted `page`, up to and including the key `end`."""
     if reverse:
         return list(takewhile(lambda item: item.key >= end, page))
     return list(takewhile(lambda item: item.key <= end, page))

@@ -1,6 +1,6 @@
 """The client side of exactly-once writes.
 
-A client has one session with each Raft group that it writes to. A command gets the session's next
+A client has one session with each group that it writes to. A command gets the session's next
 sequence number when it is first sent, and keeps that number for every retry. The group stores each
 result under that number, so it answers a duplicate without applying the command again.
 
@@ -13,9 +13,7 @@ In all methods, `now` is a monotonic time in seconds.
 
 
 class ClientSession:
-    """A client's session with one Raft group. It numbers the client's writes, so that the group can
-    detect a retried write and apply it only once.
-    """
+    """A client's session with one group."""
 
     __slots__ = (
         "_idle",
@@ -36,8 +34,8 @@ class ClientSession:
         assert window > 0, "a session without a window could send nothing"
         self.identifier = identifier
         self.principal = principal
-        """The numeric id of the authenticated user. The client writes this id into each command of
-        the session, so that the receiving node does not have to modify the command.
+        """The id of the authenticated user. The client puts it into each command, so that the node
+        does not have to modify the command.
         """
         self.used_at = now
         self.expired = False
@@ -49,27 +47,19 @@ class ClientSession:
 
     @property
     def acknowledged_below(self) -> int:
-        """The lowest sequence number among this session's writes that still await a response.
-
-        If there are no such writes, this is the number that the next write will get.
-        """
-        low, upper, waiting = self._low, self._next, self._waiting
-        while low < upper and low not in waiting:
-            low += 1
-        self._low = low
-        return low
+        """The lowest sequence that awaits a response, or the next one if none does."""
+        while self._low < self._next and self._low not in self._waiting:
+            self._low += 1
+        return self._low
 
     @property
     def waiting(self) -> int:
-        """The number of writes in this client session that still await a response."""
+        """The number of writes that await a response."""
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:
-        """Return whether this client session is far enough from expiry to be used for new writes.
-
-        This check does not apply to a retried write, which always keeps its original session.
-        """
-        # The Raft group measures idle time on the leader's clock, which can run ahead of the
+        """Return whether new writes may use this session. A retry always keeps its own."""
+        # The group measures idle time on the leader's clock, which can run ahead of the
         # client's (by at most one election timeout per iteration of the leader's main loop). Use
         # only half of the idle timeout as a safety margin. `used_at` is the time at which the
         # client sent the last write that got a response.
@@ -77,14 +67,13 @@ class ClientSession:
 
     def has_capacity(self) -> bool:
         """Return whether the session's limit of unacknowledged commands allows another command."""
+        # `_low` may lag, but usually decides this without advancing.
         return self._next - self._low < self._window or (
             self._next - self.acknowledged_below < self._window
         )
 
     def take(self) -> int:
-        """Return the next sequence number of this session, for a new command. The number counts as
-        unacknowledged until it is passed to the `finish` method.
-        """
+        """Return a new sequence, which is unacknowledged until `finish`."""
         assert self.has_capacity(), "the window is full"
         sequence = self._next
         self._next = sequence + 1
@@ -92,16 +81,12 @@ class ClientSession:
         return sequence
 
     def finish(self, sequence: int) -> None:
-        """Record that the client has finished with the write numbered `sequence` in this session,
-        and will not retry it.
-        """
+        """Record that the write with `sequence` will not be retried."""
         assert 0 < sequence < self._next, "a sequence that was never taken"
         self._waiting.discard(sequence)
 
     def answered(self, sequence: int, sent_at: float) -> None:
-        """Record that the command with the number `sequence` got a response. This proves that the
-        session had not expired at `sent_at`, the time at which the command was sent.
-        """
+        """Record a response, which proves that the session was alive at the write's `sent_at`."""
         self.finish(sequence)
         if sent_at > self.used_at:
             self.used_at = sent_at

@@ -25,9 +25,7 @@ EVENT_OVERHEAD_BYTES = 250
 
 
 class Reader:
-    """The event buffer of one watch. It holds the events that have arrived from any partition and
-    that the application has not read yet, in arrival order.
-    """
+    """The unread events of one watch from all its feeds, in arrival order."""
 
     __slots__ = (
         "error",
@@ -47,38 +45,23 @@ class Reader:
         """Converts a message to an `Event`."""
         self.feeds: tuple[Feed, ...] = ()
         self.events: deque[tuple[Feed, Event, int]] = deque()
-        """The received watch events that have not been made available to the application yet,
-        oldest first. Each entry is (subscription, event, size of the event in bytes).
-        """
+        """The received events with their sizes in bytes, until they move to `taken`."""
         self.taken: deque[tuple[Feed, Event]] = deque()
-        """The events that the application will read next, as (subscription, event) pairs. This
-        queue may be read from another thread.
-        """
+        """The events that the application reads next, possibly from another thread."""
         self.last_feed: Feed | None = None
-        """The per-partition subscription that delivered the event which the application is now
-        processing. It is reset to None when the application asks for the next event.
-        """
+        """The feed of the event that the application is processing, until it requests the next."""
         self.size_bytes = 0
         self.is_slow = False
-        """Whether the watch is paused because too many events are unread. While the watch is
-        paused, nodes send it no events.
-        """
+        """Whether the feeds are paused because too many events are unread."""
         self.is_urgent = False
         """Whether to prefer the leader, which has each event before its followers."""
         self.error: KvorumError | None = None
         """The error to raise after the buffered events."""
         self.wanted: Promise | None = None
-        """The future that a task awaits until the watch has events or has ended. None if no task is
-        waiting.
-        """
+        """Completed when the watch has events or has ended. None if no task waits."""
 
     def read(self) -> Event | None:
-        """Remove and return the next watch event in `self.taken`, the queue of events that are
-        ready for the application. Return None if that queue is empty.
-
-        This method may be called from outside the event loop's thread, but only by one thread at a
-        time.
-        """
+        """Remove and return the next event of `taken`, or None. Any one thread may call this."""
         # Do not call any function here, not even popleft(). Python can run a signal handler after a
         # call. If the handler raised KeyboardInterrupt, a removed event would never be returned.
         self.last_feed = None  # the previous event is processed; a resumed watch need not repeat it
@@ -92,16 +75,12 @@ class Reader:
         return event
 
     def wake(self) -> None:
-        """Wake the task that is waiting for this watch's next event, if there is one."""
         if self.wanted is not None and not self.wanted.done():
             self.wanted.set_result(None)
 
 
 class Feed:
-    """The part of a watch that receives the events of one partition's Raft group.
-
-    It tracks the revision up to which events have been received.
-    """
+    """The part of a watch that receives the events of one group."""
 
     __slots__ = (
         "carrier",
@@ -125,9 +104,7 @@ class Feed:
         self.reader = reader
         self.revision = create.from_revision
         self.seen = 0
-        """The number of events received so far with the revision `self.revision`. After a
-        reconnect, the node sends these events again, and the client skips them.
-        """
+        """The number of events received at `revision`."""
         self.received = 0
         self.read = 0
         """The number of received events that were read. It is separate from `received`, because
@@ -138,13 +115,9 @@ class Feed:
         self.carrier: NodeFeeds | None = None
         self.number = 0
         self.skip = 0
-        """The number of incoming events to discard as duplicates. When a watch resumes, the node
-        sends all events of `revision`, including those that the client already has.
-        """
+        """The number of events at `revision` that a resumed feed will receive a second time."""
         self.received_at = now
-        """The event loop time at which the client last received a message from the node that serves
-        this watch subscription.
-        """
+        """When the serving node last sent a message."""
 
     def receive(self, messages: Sequence[WatchEvent]) -> None:
         """Buffer the watch events in `messages` until the application reads them.
@@ -162,7 +135,8 @@ class Feed:
                 self.skip -= 1
                 continue
             if revision > self.revision:
-                self.revision, self.seen = revision, 0
+                self.revision = revision
+                self.seen = 0
             self.seen += 1
             self.received += 1
             size = message.ByteSize() + EVENT_OVERHEAD_BYTES
@@ -170,13 +144,14 @@ class Feed:
             self.reader.events.append((self, self.reader.event_of(message), size))
 
     def advance(self, revision: int) -> None:
-        """Record that this watch subscription has received all events up to `revision`."""
+        """Record that all events up to `revision` were received."""
         if revision >= self.revision:
-            self.revision, self.seen, self.skip = revision + 1, 0, 0
+            self.revision = revision + 1
+            self.seen = self.skip = 0
 
 
 class NodeFeeds:
-    """The watch subscriptions that one node serves, and the pending messages to that node."""
+    """The feeds that one node serves, and the unsent messages to that node."""
 
     __slots__ = (
         "cancelled",
@@ -200,49 +175,37 @@ class NodeFeeds:
         one with the lowest number serves a watch, which spreads clients across the nodes.
         """
         self.rejected_until: dict[int, float] = {}
-        """Maps a Raft group to the time until which this node is not asked to watch that group,
-        for example because the node rejected an earlier request.
-        """
+        """The time until which this node gets no feed, by group."""
         self.lagging_until: dict[int, float] = {}
         """The time until which other nodes are preferred, by group."""
         self.begin(0.0)
 
     def begin(self, now: float) -> None:
-        """Reset the state for a new watch stream to this node: no subscriptions, no unsent
-        messages.
-        """
+        """Reset the state for a new stream."""
         self.feeds: dict[int, Feed] = {}
         self.created: dict[int, Feed] = {}
         self.cancelled: list[int] = []
         self.progress_requests: set[int] = set()
         """The groups for which to request a progress notification."""
         self.listeners: list[tuple[int, Promise]] = []
-        """The (Raft group, future) pairs of tasks that wait for this node to report a group's watch
-        progress. The futures also complete when the connection to the node ends.
-        """
+        """The groups and futures of the tasks that wait for a progress notification."""
         self.progress: dict[int, WatchProgress] = {}
-        """The latest watch progress notification from this node for each Raft group, by group id.
-        """
+        """The latest progress notification of each group."""
         self.received_at = now
         self.probed_at = now
 
     def put(self, feed: Feed) -> None:
-        """Queue a request that asks the remote node to send the events of the watch subscription
-        `feed`.
-
-        The events resume after the last one that the subscription received.
-        """
+        """Queue a request to resume `feed` at its position."""
         assert self.link.state is LinkState.READY, f"{self.link!r} is not ready"
         assert feed.carrier is None, "one stream serves a feed"
         self.link.last_id += 1
-        feed.carrier, feed.number, feed.skip = self, self.link.last_id, feed.seen
+        feed.carrier = self
+        feed.number = self.link.last_id
+        feed.skip = feed.seen
         self.feeds[feed.number] = self.created[feed.number] = feed
 
     def release(self, feed: Feed) -> None:
-        """Stop receiving the events of the watch subscription `feed` from this node. The
-        subscription remembers its last revision, so that it can be resumed later without losing
-        events.
-        """
+        """Stop serving `feed`, which keeps its position."""
         assert feed.carrier is self, "the feed is elsewhere"
         self.apply_progress(feed)
         feed.carrier = None
@@ -251,14 +214,11 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Advance the watch subscription `feed` to the revision in the remote node's latest
-        progress notification.
-
-        Such a notification reports that the node has sent all events up to that revision. Call this
-        method before reading `feed.revision` or `feed.received_at`.
+        """Advance `feed` to the latest progress notification. Call this before reading
+        `feed.revision` or `feed.received_at`.
         """
-        # Subscriptions are updated here and not when a notification arrives, so that the cost of a
-        # notification does not grow with the number of subscriptions.
+        # Feeds are updated here and not when a notification arrives, so that the cost of a
+        # notification does not grow with the number of feeds.
         notification = self.progress.get(feed.group)
         # Ignore a notification that the node sent before it received the request for `feed`.
         if notification is not None and feed.number <= notification.newest_watch:
@@ -266,11 +226,7 @@ class NodeFeeds:
             feed.advance(notification.revision)
 
     def record_progress(self, notification: WatchProgress) -> None:
-        """Store a watch progress notification from this node, and wake the tasks that wait for one.
-
-        The notification reports that the node has sent all events of one Raft group up to some
-        revision.
-        """
+        """Store `notification`, and wake the tasks that wait for one."""
         last = self.progress.get(notification.group)
         if last is not None and notification.revision < last.revision:
             # The reported revision can decrease after a new watch has started at an old revision.
@@ -293,18 +249,17 @@ class NodeFeeds:
                 promise.set_result(None)
 
     def next_frame(self) -> bytes | None:
-        """Return the next serialized message to send to this node, or None if there is nothing to
-        send. It combines queued requests to create watches, to cancel watches and to report
-        progress.
-        """
+        """Return a frame of queued creations, cancellations and progress requests, or None."""
         if not (self.created or self.cancelled or self.progress_requests):
             return None
         frame = WatchFrame(cancelled=self.cancelled, progress=sorted(self.progress_requests))
-        self.cancelled, self.progress_requests = [], set()
+        self.cancelled = []
+        self.progress_requests = set()
         size = 0
         for number in list(self.created)[:FRAME_REQUESTS_MAX]:
             feed = self.created.pop(number)
-            feed.create.watch, feed.create.from_revision = number, feed.revision
+            feed.create.watch = number
+            feed.create.from_revision = feed.revision
             frame.created.append(feed.create)
             size += feed.create.ByteSize()
             if size >= FRAME_BYTES_MAX:

@@ -1,6 +1,6 @@
 """Decide which nodes serve the watches of a client. This module does no I/O.
 
-A watch has one subscription for each Raft group that stores keys of its range. Such a subscription
+A watch has one subscription for each group that stores keys of its range. Such a subscription
 is called a feed. The client opens at most one watch stream to each node, and a stream can carry
 many feeds. A feed is always in exactly one of these states:
 
@@ -36,14 +36,10 @@ from kvorum_proto.kv_pb2 import (
 )
 
 FEEDS_MAX = 10_000
-"""The maximum number of watch subscriptions per client. A watch has one subscription for each
-partition that it covers. Nodes enforce the same limit on each stream.
-"""
+"""The limit per client. Nodes enforce the same limit on each stream."""
 FEEDS_PER_STREAM = 100
-"""The number of watch subscriptions that the client assigns to one node before it uses another
-node. Each further node needs its own stream, which costs more than a subscription.
-
-A client with load balancing enabled uses 1 instead, which spreads the subscriptions evenly.
+"""The feeds that one node serves before the client uses another, because a stream costs more than a
+feed. With load balancing, the client uses 1 instead.
 """
 READER_BYTES_MAX = 1 << 20
 """The limit on the unread events of one watch, in bytes. A watch that exceeds the limit is paused
@@ -55,15 +51,11 @@ exceeded, each watch that receives another event is paused.
 """
 
 QUIET_SECONDS = 2.0
-"""How long a node may be silent on a watch connection before the client checks that it is alive.
-
-The client checks by requesting a progress notification. If the node stays silent for the same time
-again, the client closes the connection.
+"""How long a stream may be silent before the client requests a progress notification. After the
+same time again, the client closes the stream.
 """
 OPENING_SECONDS = 0.250
-"""How long a watch stream to a node may take to open before the client prefers other nodes for its
-watches.
-"""
+"""How long a stream may take to open before other nodes are preferred."""
 AVOID_SECONDS = 5.0
 """How long the client avoids sending watches to a node after its watch stream broke.
 
@@ -74,14 +66,12 @@ IDLE_STREAM_SECONDS = 30.0
 FREQUENT_WAIT_SECONDS = 1.0
 """A recipe's watch prefers the leader if it starts this soon after the previous one."""
 ASSIGN_SECONDS = 0.050
-"""The interval between attempts to find a node for the watches that no node is serving."""
+"""The interval between attempts to assign the waiting feeds."""
 
 RETRYABLE_CODES = frozenset(
     (wire.WRONG_GROUP, wire.NOT_LEADER, wire.BUSY, wire.UNAVAILABLE, wire.DISK_FULL, wire.TOO_STALE)
 )
-"""The error codes that do not end a watch. After such an error, the client resumes the watch,
-usually on another node.
-"""
+"""The errors after which a feed is resumed, usually on another node."""
 
 
 class WatchRegistry:
@@ -100,9 +90,7 @@ class WatchRegistry:
         self._streams: dict[str, NodeFeeds] = {}
         self._readers: dict[Reader, None] = {}
         self._waiting: dict[int, dict[Feed, None]] = {}
-        """The watch subscriptions that no node serves yet, by Raft group. Each inner dict is used
-        as an ordered set.
-        """
+        """The unassigned feeds of each group, as ordered sets."""
         self._feeds = 0
         self._unread_bytes = 0
         self._assigned_at = self._urgent_until = 0.0
@@ -111,10 +99,9 @@ class WatchRegistry:
     # --- Readers ---
 
     def begin(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Start a watch and return its event buffer.
+        """Start a watch with one feed for each of `creates`, which must have start revisions.
 
-        `creates` has one `WatchCreate` request per Raft group, each with a start revision. Raise
-        `LimitExceeded` if a request is too large. Raise `Busy` if the client has too many watches.
+        Raise `LimitExceeded` if a request is too large, or `Busy` if the client has too many feeds.
         """
         if (size := max(create.ByteSize() for create in creates)) > REQUEST_BYTES_MAX:
             raise too_large("watch", size)
@@ -138,10 +125,8 @@ class WatchRegistry:
         self._urgent_until = now + FREQUENT_WAIT_SECONDS
 
     def end(self, reader: Reader, error: KvorumError | None = None) -> None:
-        """End a watch, identified by its event buffer `reader`. Idempotent.
-
-        If `error` is given, the application first reads the buffered events and then gets the
-        error. Otherwise the buffered events are discarded.
+        """End a watch. With `error`, its buffered events are read first; otherwise they are
+        discarded. Idempotent.
         """
         if reader not in self._readers:
             return
@@ -157,16 +142,11 @@ class WatchRegistry:
         reader.wake()
 
     def abandon(self, error: KvorumError) -> None:
-        """End all watches with `error`."""
         for reader in list(self._readers):
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Make up to `count` received events of a watch available to the application. Return False
-        if there were no such events.
-
-        `reader` is the watch's event buffer. The caller then gets the events with `reader.read()`.
-        """
+        """Make up to `count` events available to `reader.read`. Return False if there are none."""
         if not reader.events:
             return False
         for _ in range(min(count, len(reader.events))):
@@ -195,10 +175,8 @@ class WatchRegistry:
             self._wait(feed)
 
     def request_progress(self, feed: Feed, promise: Promise) -> None:
-        """Ask the node that serves the subscription `feed` for a progress notification.
-
-        `promise` is completed when the notification arrives or the stream ends, or immediately if
-        no node serves the subscription.
+        """Request a progress notification for `feed`. Complete `promise` when that arrives or the
+        stream ends, or immediately if the feed is unassigned.
         """
         stream = feed.carrier
         if stream is None:
@@ -208,10 +186,8 @@ class WatchRegistry:
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
-        """Return the revision from which to resume a watch, for each Raft group.
-
-        `reader` is the watch's event buffer. A new watch that starts at these revisions misses no
-        event, but may repeat events that the application has already received.
+        """Return the revision of each group from which a new watch misses no event. It may repeat
+        events that the application has received.
         """
         self._apply_progress(reader)
         places = {feed.group: feed.revision for feed in reader.feeds}
@@ -223,9 +199,7 @@ class WatchRegistry:
         return places
 
     def received_at(self, reader: Reader) -> float:
-        """Return the time at which a watch last received a message. `reader` is the watch's event
-        buffer. If several nodes serve the watch, use the node that has been silent the longest.
-        """
+        """Return the time of the last message from the most silent of the watch's nodes."""
         self._apply_progress(reader)
         return min(feed.received_at for feed in reader.feeds)
 
@@ -237,12 +211,7 @@ class WatchRegistry:
     # --- Shell interface ---
 
     def links_to_open(self) -> list[Link]:
-        """Return the connections to nodes that are needed for watches and are not open yet. This
-        class does no I/O, so the caller must open them.
-
-        The caller must call `opened` for each connection that succeeds, and `broken` for each that
-        fails.
-        """
+        """Return the links that the caller must open, and then report with `opened` or `broken`."""
         links, self._to_open = self._to_open, []
         return links
 
@@ -260,9 +229,7 @@ class WatchRegistry:
         return min(wakes, default=None)
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
-        """Yield the pending watch requests, such as creations and cancellations, as pairs of a
-        connection and the bytes to send on it. One pair can contain several requests.
-        """
+        """Assign the waiting feeds, and yield the frames to send now."""
         self._assign_feeds(now)
         for stream in self._streams.values():
             link = stream.link
@@ -275,9 +242,7 @@ class WatchRegistry:
     # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Check the handshake that a node sent on a new watch connection. Return None to accept the
-        connection, or the reason why it must be closed.
-        """
+        """Check a node's hello. Return None to accept `link`, or the reason to close it."""
         expected_cluster_id = self._dispatcher.cluster_id
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
@@ -285,7 +250,7 @@ class WatchRegistry:
             link.become_foreign(
                 f"belongs to cluster {hello.cluster_id.hex()}, not {expected_cluster_id.hex()}"
             )
-            if all(one.link.state is LinkState.FOREIGN for one in self._streams.values()):
+            if all(stream.link.state is LinkState.FOREIGN for stream in self._streams.values()):
                 self.abandon(WrongCluster(f"{link.describe()}; {REPLACED}"))
             return link.reason
         self._dispatcher.directory.learn(hello)
@@ -304,16 +269,12 @@ class WatchRegistry:
         self._streams[link.address].wake_listeners()
 
     def unauthenticated(self, reason: str) -> None:
-        """Handle a node's rejection of the client's credentials. If no watch stream is open to any
-        node, end all watches with `Unauthenticated`; otherwise do nothing.
-        """
-        if not any(one.link.state is LinkState.READY for one in self._streams.values()):
+        """End all watches after a rejected login, unless another stream is open."""
+        if not any(stream.link.state is LinkState.READY for stream in self._streams.values()):
             self.abandon(Unauthenticated(reason))
 
     def received(self, link: Link, frame: WatchedFrame, now: float) -> None:
-        """Handle a message that a node sent on the watch connection `link`. Raises
-        `ProtocolViolation` if the message is invalid.
-        """
+        """Handle a frame from `link`. Raise `ProtocolViolation` if it is invalid."""
         stream = self._streams[link.address]
         stream.received_at = now
         if frame.HasField("hello"):  # a watch-only client learns of new nodes only here
@@ -335,9 +296,7 @@ class WatchRegistry:
             stream.record_progress(notification)
 
     def tick(self, now: float) -> None:
-        """Check the watch connections that have been idle. Request a progress notification to test
-        each one, and close those that are unresponsive or have no watches.
-        """
+        """Probe the quiet streams, and close those that are unresponsive or unused."""
         for stream in self._streams.values():
             link = stream.link
             if link.state is not LinkState.READY or link.unwanted or now < _due_at(stream):
@@ -350,11 +309,7 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Handle a period in which the client's event loop was blocked. This does nothing, because
-        watches have no deadlines to extend.
-        """
-        # A node may seem silent after such a period. That does not close a healthy connection,
-        # because the client always sends a progress request to a silent node before disconnecting.
+        """Do nothing. Watches have no deadlines, and a silent node is probed first."""
 
     def _deliver(self, feed: Feed, messages: Sequence[WatchEvent]) -> None:
         reader = feed.reader
@@ -369,10 +324,7 @@ class WatchRegistry:
         reader.wake()
 
     def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
-        """Handle a node's notice that it has cancelled the watch subscription `feed`. Subscribe
-        again if the reported error is temporary or requires a new login. Otherwise, end the watch
-        with that error.
-        """
+        """Resume a feed that a node has ended with a temporary error, or else end its watch."""
         if ended.error.code == wire.UNAUTHENTICATED:
             # A new stream logs in again; if that fails, `unauthenticated` ends the watches.
             stream.link.unwanted = True
@@ -389,33 +341,25 @@ class WatchRegistry:
     # --- Assigning feeds to streams ---
 
     def _wait(self, feed: Feed) -> None:
-        """Add `feed` to the list of subscriptions that are waiting to be assigned to a node. A feed
-        is one watch's subscription to one Raft group.
-        """
+        """Queue `feed` for assignment to a stream."""
         assert feed.carrier is None, "a feed that is carried does not wait"
         self._waiting.setdefault(feed.group, {})[feed] = None
 
     def _drop(self, reader: Reader) -> None:
-        """Cancel the per-partition subscriptions of the watch whose event buffer is `reader`. This
-        includes those that still wait for a node to serve them.
-        """
+        """Remove the feeds of `reader` from their streams and from the waiting feeds."""
         for feed in reader.feeds:
             if feed.carrier is not None:
                 feed.carrier.release(feed)
             self._waiting.get(feed.group, {}).pop(feed, None)
 
     def _move(self, stream: NodeFeeds) -> None:
-        """Detach all watch subscriptions from one node, and queue them to be assigned to a node
-        again. `stream` holds that node's subscriptions.
-        """
+        """Queue all feeds of `stream` for a new assignment."""
         for feed in list(stream.feeds.values()):
             stream.release(feed)
             self._wait(feed)
 
     def _assign_feeds(self, now: float) -> None:
-        """Choose a node for each watch subscription that does not have one yet. If the chosen node
-        is not connected, request a connection to it.
-        """
+        """Choose a node for each waiting feed, and dial it if necessary."""
         self._assigned_at = now
         for group, feeds in self._waiting.items():
             while feeds:
@@ -434,9 +378,7 @@ class WatchRegistry:
                     stream.put(feed)
 
     def _choose(self, group: int, now: float, preferred: str) -> NodeFeeds | None:
-        """Return the best node to serve a new watch on `group`. Return None if no node is usable
-        now, for example because all have recently failed.
-        """
+        """Return the best node for a feed of `group`, or None if none is usable now."""
         self._sync_endpoints(self._dispatcher.addresses())
 
         def is_usable(stream: NodeFeeds) -> bool:
@@ -464,9 +406,7 @@ class WatchRegistry:
         return min(filter(is_usable, self._streams.values()), key=cost, default=None)
 
     def _sync_endpoints(self, addresses: Sequence[str]) -> None:
-        """Update the candidate nodes for watches from `addresses`, the client's current list of
-        node addresses. A node that is no longer listed is removed once its connection is closed.
-        """
+        """Add a stream for each new address, and remove the closed streams of obsolete ones."""
         for address in addresses:
             if address not in self._streams:
                 self._streams[address] = NodeFeeds(Link(address), self._jitter())
@@ -477,9 +417,7 @@ class WatchRegistry:
 
 
 def _should_avoid(link: Link, now: float) -> bool:
-    """Return whether to prefer other nodes, because the connection `link` is taking long to open or
-    has recently failed.
-    """
+    """Return whether `link` is slow to open or has recently failed."""
     if link.state is LinkState.OPENING:
         return now - link.changed_at > OPENING_SECONDS
     is_down = link.state is LinkState.IDLE and link.failures > 0
@@ -487,9 +425,7 @@ def _should_avoid(link: Link, now: float) -> bool:
 
 
 def _due_at(stream: NodeFeeds) -> float:
-    """Return when to act on an idle watch connection. At that time, a connection without watches is
-    closed, and one with watches is sent a progress request as a liveness check.
-    """
+    """Return when `tick` must probe or close `stream`."""
     if not stream.feeds:
         return stream.received_at + IDLE_STREAM_SECONDS
     return max(stream.received_at, stream.probed_at) + QUIET_SECONDS

@@ -42,24 +42,17 @@ is cheap, and reaches half a second, which spreads out many clients.
 K = TypeVar("K")
 T = TypeVar("T")
 Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
-"""The type of a tuple (request in flight, future for its result)."""
 
 
 class Caller:
-    """Sends a client's requests to the cluster and lets coroutines await the responses. `timeout`
-    is the default time limit of a request, in seconds.
-    """
+    """Sends a client's requests and awaits the responses. `timeout` is the default."""
 
     name_prefix = b""
-    """The prefix that is added to the names of locks, queues and similar objects. It is the
-    client's namespace, or empty if the client has none.
-    """
+    """The namespace's prefix for the names of recipes, or empty."""
     follower_reads = False
     """Whether linearizable reads of keys are sent to any replica."""
     span_target: SpanTarget | None = None
-    """The name and attributes that identify the cluster in this client's OpenTelemetry spans, or
-    None if tracing is disabled.
-    """
+    """None if tracing is disabled."""
 
     def __init__(
         self,
@@ -96,15 +89,11 @@ class Caller:
         )
 
     def seconds(self, timeout: Duration | None) -> float:
-        """Return the time limit of a request in seconds: `timeout` after validation, or the
-        client's default if `timeout` is None.
-        """
+        """Return the validated `timeout` in seconds, or the client's default for None."""
         return self.timeout if timeout is None else as_timeout(timeout)
 
     async def table(self, purpose: str, timeout: Duration | None) -> RoutingTable:
-        """Return the table that maps keys to partitions, first connecting to a node if it is not
-        known yet.
-        """
+        """Return the routing table, first connecting to a node if necessary."""
         table = self.dispatcher.table
         if table is None:
             contact: Decoder[None] = Decoder(purpose, lambda result: None)
@@ -128,20 +117,20 @@ class Caller:
         """
         query = Query()
         query.range.key, query.range.range_end = key, range_end
-        query.range.limit, query.range.keys_only = 1, True
+        query.range.limit = 1
+        query.range.keys_only = True
         if staleness_ms_max is not None:
-            query.consistency, query.staleness_ms_max = Query.STALE, staleness_ms_max
-        routes = [self.dispatcher.route(one, any_replica=bool(query.consistency)) for one in groups]
+            query.consistency = Query.STALE
+            query.staleness_ms_max = staleness_ms_max
+        is_stale = staleness_ms_max is not None
+        routes = [self.dispatcher.route(group, any_replica=is_stale) for group in groups]
         calls = [self.start_query(route, query, REVISION, timeout) for route in routes]
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
     async def log_time(self, group: int, timeout: Duration | None) -> int:
-        """Estimate the current time, in milliseconds, on the clock that the leader of the Raft
-        group `group` uses to timestamp log entries.
-
-        Query the leader if it has not reported its time recently.
-        """
-        route, loop = self.dispatcher.route(group), self.connections.pump().loop
+        """Estimate the current log time of `group`, querying its leader if necessary."""
+        route = self.dispatcher.route(group)
+        loop = self.connections.pump().loop
         while (log_time := route.log_time_at(loop.time())) is None:
             query = Query()
             query.validate.SetInParent()
@@ -166,9 +155,7 @@ class Caller:
     def start_urgent(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
-        """Queue an idempotent command, such as a lease renewal, to be sent before all other
-        requests.
-        """
+        """Queue an idempotent command, such as a lease renewal, ahead of all other requests."""
         return self._start(route, batch, decoder, timeout, idempotent=True, urgent=True)
 
     def _start(
@@ -181,7 +168,8 @@ class Caller:
         idempotent: bool,
         urgent: bool = False,
     ) -> Pending[T]:
-        pump, timeout = self.connections.pump(), self.seconds(timeout)
+        pump = self.connections.pump()
+        timeout = self.seconds(timeout)
         future: asyncio.Future[T] = pump.loop.create_future()
         call = CommandCall(route, batch, decoder, future, pump.loop.time() + timeout, timeout)
         call.urgent = urgent
@@ -197,10 +185,12 @@ class Caller:
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue a query. It is sent by the end of this event loop iteration."""
-        pump, timeout = self.connections.pump(), self.seconds(timeout)
+        pump = self.connections.pump()
+        timeout = self.seconds(timeout)
         future: asyncio.Future[T] = pump.loop.create_future()
         if self.follower_reads and _suits_follower(query):
-            route, shared = self.dispatcher.route(route.group, any_replica=True), query
+            route = self.dispatcher.route(route.group, any_replica=True)
+            shared = query  # other calls may use this message
             query = Query(any_replica=True)
             query.MergeFrom(shared)
         call = QueryCall(route, query, decoder, future, pump.loop.time() + timeout, timeout)
@@ -211,16 +201,12 @@ class Caller:
         return call, future
 
     def submit(self, call: Request) -> None:
-        """Queue the request `call` to be sent by the end of this event loop iteration. Its result
-        is delivered to the future `call.promise`, which the caller has already created.
-        """
+        """Queue a `call` that already has its future."""
         self.connections.pump().flush_soon()
         self.dispatcher.submit(call)
 
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Start a watch, and return the buffer that receives its events. `creates` has one create
-        request for each Raft group that the watch covers.
-        """
+        """Start a watch with one of `creates` for each group."""
         return self.connections.watches.begin(creates, now)
 
     def send_and_forget(
@@ -288,7 +274,8 @@ class Caller:
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
         if not errors:
             return [future.result() for _, future in calls]
-        error, (call, _) = first_error(errors), calls[0]
+        error = first_error(errors)
+        call, _ = calls[0]
         is_partial = isinstance(call, CommandCall) and (has_written or len(errors) < len(calls))
         # Subclasses such as Busy and DiskFull keep their type, because it selects the remedy.
         if is_partial and type(error) in (Unavailable, DeadlineExceeded):
@@ -312,29 +299,24 @@ class Caller:
         return results
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:
-        """Sleep for a random time before retrying an update that conflicted with another write. The
-        average time doubles with each conflict; `conflicts` is the number of conflicts so far.
-        Sleep at most `seconds_max` seconds.
-        """
+        """Sleep for a random time that doubles with `conflicts`, but at most `seconds_max`."""
         longest = BACK_OFF_SECONDS * 2 ** min(conflicts - 1, BACK_OFF_DOUBLINGS_MAX)
         await asyncio.sleep(min(self.environment.randomness.random() * longest, seconds_max))
 
     async def command(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
-        """Send a command and return its result."""
         return await self.finish(self.start_command(route, batch, decoder, timeout))
 
     async def query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
-        """Send a query and return its result."""
         return await self.finish(self.start_query(route, query, decoder, timeout))
 
     async def command_on(
         self, key: bytes, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
-        """Send a command to the Raft group that stores `key`, and return its result."""
+        """Send a command to the group of `key`, and return its result."""
         table = self.dispatcher.table
         if table is None:
             table = await self.table(decoder.arm, timeout)
@@ -351,10 +333,7 @@ def first_error(errors: Sequence[BaseException]) -> BaseException:
 
 
 def partly_applied(problem: str, error: BaseException) -> UnknownOutcome:
-    """Return an `UnknownOutcome` error for a request that was split into several commands, of which
-    only some succeeded. The message starts with the text in `problem`. `error` is why the other
-    commands failed.
-    """
+    """Return the error for a request of which some commands succeeded, and others got `error`."""
     return UnknownOutcome(f"{problem}; the rest failed: {error}")
 
 

@@ -48,9 +48,7 @@ UNAUTHENTICATED = "UNAUTHENTICATED"
 
 
 def failure_of(broken: StreamBroken, text: str) -> KvorumError:
-    """Convert a stream failure to an SDK exception. Return `Unauthenticated` or `PermissionDenied`
-    for the gRPC status of the same name. Otherwise return `Unavailable` with the message `text`.
-    """
+    """Return the SDK's error for the status of `broken`, or else `Unavailable` with `text`."""
     if broken.status == UNAUTHENTICATED:
         return Unauthenticated(str(broken))
     if broken.status == "PERMISSION_DENIED":
@@ -84,11 +82,7 @@ Transport: TypeAlias = Literal["frames", "grpc"]
 
 
 class Dialled(Protocol):
-    """The interface of an open connection from the client to a node. Its async methods read and
-    write whole messages (frames).
-
-    The wire format is described in `kvorum_proto/wire/stream.py`.
-    """
+    """An open connection that carries whole frames."""
 
     async def read(self) -> bytes | None:
         """Return the next frame, or None at the end of the stream. Raise `StreamBroken` if the
@@ -115,15 +109,11 @@ class DirectStream(Protocol):
     is_full: bool
 
     def post(self, frame: bytes, /) -> None:
-        """Send one message (frame) to the node without waiting for backpressure. Raise
-        `StreamBroken` if the stream has failed or is closed.
-        """
+        """Send a frame, ignoring backpressure. Raise `StreamBroken` if the stream has ended."""
         ...
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None, /) -> None:
-        """Register `consumer` as a callback for received messages. It is called with each message,
-        and `read` no longer returns them. `read` still raises an exception if the stream fails.
-        """
+        """Pass received frames to `consumer` instead of `read`, which still raises failures."""
         ...
 
 
@@ -142,9 +132,7 @@ never blocks or fails; the first read or write reports connection errors.
 
 
 class Stream:
-    """A bidirectional message stream to one node, over a dedicated connection. The connection is
-    opened when the first message is written.
-    """
+    """A `FrameStream` that opens its own connection at the first write."""
 
     __slots__ = ("_address", "_dial", "_method", "_stream")
 
@@ -174,9 +162,7 @@ class Stream:
 
     @property
     def connection(self) -> DirectStream | None:
-        """The underlying connection, for sending messages without `await`. None if the transport
-        does not support such sending, or if the stream is not connected yet.
-        """
+        """The underlying connection, if it is open and is a `DirectStream`."""
         stream = getattr(self._stream, "wrapped", self._stream)
         return stream if isinstance(stream, DirectStream) else None
 

@@ -3,16 +3,11 @@
 import asyncio
 
 COMMIT_SHARE_MIN, COMMIT_SHARE_MAX = 0.05, 0.25
-"""The lower and upper bound on the time that is set aside for retrying a commit, as fractions of
-the timeout. Between these bounds, the time is estimated from the duration of earlier attempts.
-"""
+"""The bounds of the time that is reserved for a retried commit, as fractions of the timeout."""
 
 
 class CommitBudget:
-    """Decides whether a transaction has enough time before its deadline to try another commit.
-
-    The decision is based on how long the earlier, rejected commit attempts took.
-    """
+    """Estimates the duration of a commit from the shortest rejected attempt."""
 
     def __init__(self, timeout: float) -> None:
         self.deadline = asyncio.get_running_loop().time() + timeout
@@ -20,16 +15,11 @@ class CommitBudget:
         self._commit_seconds: float | None = None
 
     def record_failure(self, commit_seconds: float) -> None:
-        """Record that a rejected commit attempt took `commit_seconds`. The shortest such duration
-        is used to estimate the time that another attempt needs.
-        """
         self._commit_seconds = min(commit_seconds, self._commit_seconds or commit_seconds)
 
     @property
     def last_start(self) -> float:
-        """The latest event loop time at which a transaction can start another commit attempt and
-        expect to finish before its deadline.
-        """
+        """The latest event loop time at which a commit can be expected to finish in time."""
         if self._commit_seconds is None:
             return self.deadline
         # Leave time for the whole commit: one that is cut off by the deadline ends in
@@ -40,5 +30,4 @@ class CommitBudget:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether too little time remains before the transaction's deadline to start a commit."""
         return asyncio.get_running_loop().time() >= self.last_start

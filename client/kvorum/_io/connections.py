@@ -54,10 +54,7 @@ class Connections:
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
-        """Return the object that performs the network I/O for requests. The first call creates it.
-
-        Raise `ClientClosed` if the client has been closed, or was inherited through a fork.
-        """
+        """Return the pump for requests. Raise `ClientClosed` after `close` or a fork."""
         if self.on_use is not None:
             self.on_use()
         self._leave_closed_loop()
@@ -67,7 +64,8 @@ class Connections:
                 raise unusable
             self.check_loop()
             self._process = current_process()
-            connect, lookups = self._environment.connect, self._start_lookups()
+            connect = self._environment.connect
+            lookups = self._start_lookups()
             pump = Pump(
                 self._dispatcher, connect, "KV/Session", ServerFrame, lookups, self.background_calls
             )
@@ -75,10 +73,7 @@ class Connections:
         return pump
 
     def watch_pump(self) -> Pump[WatchedFrame]:
-        """Return the object that performs the network I/O for watches. The first call creates it.
-
-        Raise `ClientClosed` if the client has been closed, or was inherited through a fork.
-        """
+        """Return the pump for watches. Raise `ClientClosed` after `close` or a fork."""
         if self.on_use is not None:
             self.on_use()
         self._leave_closed_loop()
@@ -88,7 +83,8 @@ class Connections:
                 raise unusable
             self.check_loop()
             self._process = current_process()
-            connect, lookups = self._environment.connect, self._start_lookups()
+            connect = self._environment.connect
+            lookups = self._start_lookups()
             pump = Pump(self.watches, connect, "KV/Watch", WatchedFrame, lookups)
             self._watch_pump = pump
         return pump
@@ -125,9 +121,7 @@ class Connections:
         self.on_new_loop()
 
     def _start_lookups(self) -> Lookups | None:
-        """Return the object that runs this client's DNS lookups, created on first use. Return None
-        if no endpoint is a DNS name.
-        """
+        """Return the client's `Lookups`, or None if no endpoint is a DNS name."""
         directory = self._dispatcher.directory
         if self._lookups is None and directory.names:
             self._lookups = Lookups(directory, self._environment.look_up, self._flush_soon)
@@ -178,16 +172,15 @@ class Connections:
                 await self._close_sessions(pump)
         finally:
             self._dispatcher.abandon(closed)
-            ending = [] if pump is None else pump.stop()
-            ending += [] if watch_pump is None else watch_pump.stop()
-            ending += [] if self._lookups is None else self._lookups.stop()
+            ending = []
+            for worker in (pump, watch_pump, self._lookups):
+                if worker is not None:
+                    ending += worker.stop()
             if ending:
                 await asyncio.wait(ending)
 
     async def _close_sessions(self, pump: Pump[ServerFrame]) -> None:
-        """Ask the cluster to close the sessions that deduplicate this client's retries, and ignore
-        failures. A session that stays open expires later.
-        """
+        """Close the sessions if that is quick. A session that stays open expires later."""
         closings = []
         deadline = pump.loop.time() + CLOSING_SECONDS
         for route, session in self._dispatcher.open_sessions():
@@ -230,9 +223,7 @@ class Connections:
 
     @property
     def unusable(self) -> ClientClosed | None:
-        """A `ClientClosed` error if the client can no longer be used, for example after `close`.
-        None if the client is usable.
-        """
+        """The error that calls raise after `close` or a fork, or None."""
         return ClientClosed(self._unusable_reason) if self._unusable_reason else None
 
 

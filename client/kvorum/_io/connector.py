@@ -51,11 +51,7 @@ Security: TypeAlias = TLS | Path | bool | None
 
 
 class Connector:
-    """Opens a client's connections to nodes, using the configured transport, TLS settings and
-    credentials.
-
-    Call it with an address and a method such as `KV/Session`. It raises `StreamBroken`.
-    """
+    """Opens a stream to an address, for a method such as `KV/Session`, or raises `StreamBroken`."""
 
     def __init__(
         self,
@@ -114,11 +110,8 @@ class Connector:
             raise
 
     async def look_up(self, name: DnsName, resolve: LookUp) -> Answer:
-        """Resolve the DNS name `name`, and return the answer.
-
-        For each resulting address, also record the host names that the node's TLS certificate may
-        have. The client needs these names because a certificate might not list the node's IP
-        address.
+        """Resolve `name`, and record the host names that each address may present in its
+        certificate, which need not list the IP address.
         """
         answer = await resolve(name)
         # The configured name is always accepted. Its SRV labels, such as "_tcp", are removed.
@@ -134,17 +127,13 @@ class Connector:
 
 
 class _OtherHost(StreamBroken):
-    """A TLS connection failed because the server's certificate is not valid for the expected host
-    name.
-    """
+    """The node's certificate is not valid for the expected host name."""
 
 
 def tls_of(choice: Security, environment: Mapping[str, str]) -> Tls | None:
-    """Load and return the client's TLS settings, or return None for plaintext. The argument
-    `choice` is the client's `tls` option. If the option is None, read the settings from the
-    environment variables in `environment`.
+    """Load the TLS settings that `choice` names, or those of `environment` if it is None.
 
-    Raises `InvalidRequest` if a file is unusable.
+    Return None for plaintext. Raise `InvalidRequest` if a file is unusable.
     """
     match choice:
         case None:

@@ -44,15 +44,11 @@ def this_process() -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The functions through which a client uses the network, DNS, randomness and the clock. The
-    defaults use the real system; tests can replace them.
-    """
+    """The client's network, DNS, randomness and clock. The defaults use the real system."""
 
     connect: Connect = Stream
     dial: Dial = dial
-    """The function that opens a connection to one specific node for an administrative request, such
-    as a status or backup request.
-    """
+    """Opens a connection for an administrative request to one node."""
     look_up: LookUp = resolve_name
     randomness: random.Random = field(default_factory=random.SystemRandom)
     """Unique ids come from this generator, so it must not repeat its numbers in forked processes.
@@ -68,10 +64,7 @@ class Environment:
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None, relays: Relays
     ) -> "Environment":
-        """Return a copy of this `Environment` that connects to nodes with the given transport
-        protocol, TLS settings and credentials. `tls=None` means plaintext, and `login=None` means
-        no login.
-        """
+        """Return a copy that connects with `transport`, `tls` (None for plaintext) and `login`."""
         if self.connect is not Stream and transport == "frames" and tls is None and login is None:
             return self
         connector = Connector(transport, tls, login, relays)

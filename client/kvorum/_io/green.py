@@ -115,7 +115,8 @@ class Inbox(Generic[T]):
             pause = POLL_SECONDS_MIN
             while self._items.empty() and seconds > 0:  # other threads cannot wake this hub
                 library.sleep(pause)
-                seconds, pause = seconds - pause, min(2 * pause, POLL_SECONDS_MAX)
+                seconds -= pause
+                pause = min(2 * pause, POLL_SECONDS_MAX)
             return True
         hub = library.get_hub()
         if library.getcurrent() is hub:

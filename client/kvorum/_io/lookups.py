@@ -28,7 +28,7 @@ class Lookups:
         self._is_stopped = False
 
     def begin(self) -> None:
-        """Start a DNS lookup for each name that needs to be resolved or refreshed."""
+        """Start the lookups that are due."""
         if self._is_stopped:
             return
         for name in self._directory.names.due(self._loop.time()):

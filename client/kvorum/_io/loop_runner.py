@@ -67,8 +67,13 @@ class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `
                 settle = partial(future.set_result, func(*args))
             except Exception as error:  # noqa: BLE001 - raised where the result is awaited
                 settle = partial(future.set_exception, error)
+
+            def settle_if_pending() -> None:
+                if not future.done():
+                    settle()
+
             with suppress(RuntimeError):  # the loop is closed
-                self.call_soon_threadsafe(lambda: future.done() or settle())
+                self.call_soon_threadsafe(settle_if_pending)
 
         try:
             start_thread(run, ())
@@ -88,7 +93,9 @@ class LoopRunner:
         self.closing = asyncio.Event()
         self.ended: Inbox[None] = Inbox()
         self.thread: dict[str, int] = {}
-        """Maps "id" to the loop's thread once that has started."""
+        """Maps "id" to the loop's thread once that has started. If several threads start, the
+        atomic `setdefault` selects one of them without a lock.
+        """
         self._close = close
         self._is_started = self._has_ended = False
         self._waker: _socket.socket | None = None

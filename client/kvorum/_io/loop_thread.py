@@ -57,17 +57,12 @@ class LoopCall(Generic[T]):
         self.is_over = False
         self.has_failed = False
         self.is_settled = False
-        """Whether the cleanup after an interrupted client method has finished. The cleanup cancels
-        the method's coroutine, or undoes its effect, for example by releasing a lock.
-        """
+        """Whether an abandoned call has been cancelled or undone."""
         self._work: Work[T] | None = work
         self._undo = undo
         self._context = contextvars.copy_context()
         self._callbacks: Inbox[Callable[[], None]] = Inbox()
-        """The queue of callbacks that the application's thread runs while it waits for a client
-        method. A None item only wakes that thread, so that it checks whether the method has
-        finished.
-        """
+        """The callbacks for the waiting thread. None only wakes that thread."""
         self._task: asyncio.Task[T] | None = None
         self._is_abandoned = False
         self._start_error: Exception | None = None
@@ -80,12 +75,11 @@ class LoopCall(Generic[T]):
             self._settle()
 
     def begin(self) -> None:
-        """Start the asyncio task that does the work of a blocking client method. Do nothing if the
-        task has already started or the method was interrupted.
-        """
+        """Start `work` as a task, unless it has started or the call was abandoned."""
         if self._work is not None and not self._is_abandoned:
             self._context.run(_current_call.set, self)
-            self._task, self._work = self._start(self._work, self._end), None
+            self._task = self._start(self._work, self._end)
+            self._work = None
 
     def _start(self, work: Work[Any], ended: Callable[[asyncio.Task[Any]], None]) -> Any:
         async def run() -> Any:
@@ -128,11 +122,7 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """Run the next queued application callback in the current thread. If none is queued, wait
-        briefly for one.
-
-        A thread that is blocked in a `Client` method calls this repeatedly until `is_over` is true.
-        """
+        """Wait briefly, and run the next delegated callback. Repeat this until `is_over`."""
         callback = self._callbacks.get(WAIT_SECONDS)
         if callback is not None:
             callback()
@@ -140,22 +130,16 @@ class LoopCall(Generic[T]):
             self._callbacks.put(None)  # other threads may be waiting too
 
     def wait_to_settle(self) -> None:
-        """Block briefly to give the event loop time to clean up after an interrupted `Client`
-        method, for example after Ctrl-C. The caller must repeat this until `is_settled` is true.
-        """
+        """Wait briefly for the cleanup of an abandoned call. Repeat this until `is_settled`."""
         # If this returns an application callback, discard it, because the call was abandoned.
         self._callbacks.get(WAIT_SECONDS)
 
     def delegate(self, callback: Callable[[], None]) -> None:
-        """Queue `callback` so that it runs in the application's thread instead of the event loop's
-        thread. The application's thread runs it while waiting for this blocking call to return.
-        """
+        """Queue `callback` for the application's thread that waits for this call."""
         self._callbacks.put(callback)
 
     def answer(self) -> T:
-        """Return the result of this call's finished coroutine, or raise its exception. Raise
-        `ClientClosed` if the coroutine was cancelled or did not finish.
-        """
+        """Return or raise the outcome of `work`. Raise `ClientClosed` if it did not finish."""
         if self._start_error is not None:
             raise self._start_error
         if not self.is_over or self._task is None or self._task.cancelled():
@@ -246,8 +230,11 @@ class LoopThread:
         self._runner = runner = LoopRunner(close)
         self._is_holding = is_holding
         self._finalizer: weakref.finalize[..., LoopThread] | None = None
-        self.process, self.calls, self.posted = runner.process, runner.calls, runner.posted
-        self.post, self.wake = runner.post, runner.wake
+        self.process = runner.process
+        self.calls = runner.calls
+        self.posted = runner.posted
+        self.post = runner.post
+        self.wake = runner.wake
         self.is_closed = False
         self.warns_if_dropped = True
         # The first call may come from an `atexit` handler, where Python 3.12 starts no threads.
@@ -302,7 +289,8 @@ class LoopThread:
         except BaseException:
             if not call.has_failed:
                 try:
-                    # must be the first call: another signal may be pending
+                    # This must be the first call, because a second signal's handler can run
+                    # after any call.
                     self.posted.put(call.abandon)
                     self.wake()
                     while not (call.is_settled or self._runner.is_gone):
@@ -319,11 +307,7 @@ class LoopThread:
         return LoopCall(self._runner, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:
-        """Block the current thread until the coroutine of `call` finishes or the event loop stops.
-
-        The coroutine runs in the event loop's background thread. This method starts the coroutine
-        if it has not been started yet.
-        """
+        """Start `call` if necessary, and block until it finishes or the event loop stops."""
         self._check()
         self._wait(call)
 

@@ -18,9 +18,7 @@ T = TypeVar("T")
 
 
 class NamespacedCaller(Caller):
-    """A request sender (`Caller`) that adds the client's namespace prefix to outgoing keys and
-    strips it from incoming ones.
-    """
+    """Adds the namespace's prefix to outgoing keys, and strips it from incoming ones."""
 
     def __init__(self, namespace: Bytes, *arguments: Any, **options: Any) -> None:
         self._namespace = Namespace(namespace)
@@ -60,7 +58,8 @@ class NamespacedCaller(Caller):
         return reader
 
     def _decoder(self, decoder: Decoder[T]) -> Decoder[T]:
-        decode, answer = decoder.decode, self._namespace.answer
+        decode = decoder.decode
+        answer = self._namespace.answer
         return replace(decoder, decode=lambda result: decode(answer(result)))
 
     def _event_of(self, message: WatchEvent) -> Event:

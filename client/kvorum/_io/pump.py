@@ -45,11 +45,9 @@ WIRE_VERSION = 1
 HELLO_SECONDS = 2.0
 """How long to wait for a node's hello after a fast connect."""
 OUTBOX_BYTES_MAX = 4 << 20
-"""The limit on the bytes that are queued for writing to one node. While the limit is exceeded, the
-client holds back further requests to that node. Those requests can still time out.
-"""
+"""The unsent bytes for one node above which further requests wait. They can still time out."""
 HEAD_START_CALLS = 128
-"""The number of queued requests for one Raft group at which the client sends them immediately,
+"""The number of queued requests for one group at which the client sends them immediately,
 instead of at the end of the event loop iteration.
 
 The leader can then process these requests while the application creates more. Otherwise the leader
@@ -60,9 +58,7 @@ SHUTDOWN_SECONDS = 0.1
 CLOSING_SECONDS = 0.5
 """How long a client that is ending waits for its last requests, such as revocations."""
 STALL_SECONDS = 0.25
-"""The event loop counts as stalled if a callback runs more than this many seconds after its
-scheduled time.
-"""
+"""The event loop counts as stalled if a callback is later than this."""
 
 Frame = TypeVar("Frame", ServerFrame, WatchedFrame)
 Frame_contra = TypeVar("Frame_contra", ServerFrame, WatchedFrame, contravariant=True)
@@ -72,24 +68,14 @@ _stream_tasks: WeakSet[asyncio.Task[None]] = WeakSet()
 
 
 class Core(Protocol[Frame_contra]):
-    """The interface of the client's protocol logic, which does no I/O. A `Pump` passes network and
-    timer events to it, and sends the frames that it returns. In all methods, `now` is the event
-    loop time in seconds.
-    """
+    """A protocol state machine that a `Pump` drives. `now` is the event loop's time in seconds."""
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
-        """Return the serialized messages that are ready to be sent to nodes, as `(connection,
-        bytes)` pairs.
-        """
+        """Return the frames to send now."""
         ...
 
     def links_to_open(self) -> list[Link]:
-        """Return the nodes to which the client should connect now. Each is represented by a `Link`,
-        which holds the state of the connection to that node.
-
-        The caller must call `opened` for each connection that succeeds, and `broken` for each that
-        fails.
-        """
+        """Return the links that the caller must open, and then report with `opened` or `broken`."""
         ...
 
     def wake_at(self) -> float | None:
@@ -97,25 +83,19 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def tick(self, now: float) -> None:
-        """Handle the deadlines and timers that have expired by the event loop time `now`."""
+        """Handle the expired deadlines and timers."""
         ...
 
     def stalled(self, since: float, now: float) -> None:
-        """Record that the event loop was blocked or overloaded from the time `since` until `now`.
-        An implementation can extend its deadlines by that period.
-        """
+        """Record that the event loop was blocked from `since` to `now`."""
         ...
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Handle `hello`, the first message that a node sends on a new stream. Return a reason to
-        close the stream, or None to keep it open.
-        """
+        """Check a node's first message. Return None to accept `link`, or the reason to close it."""
         ...
 
     def received(self, link: Link, frame: Frame_contra, now: float) -> None:
-        """Handle a frame received from a node. Raise `ProtocolViolation` if the frame is
-        invalid.
-        """
+        """Handle `frame`, or raise `ProtocolViolation`."""
         ...
 
     def broken(self, link: Link, reason: str, now: float) -> None:
@@ -123,21 +103,12 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def unauthenticated(self, reason: str) -> None:
-        """Handle a node's rejection of this client's credentials.
-
-        If a connection to another node is open, do nothing, because that node may still serve the
-        client. Otherwise fail the pending requests or watches with `Unauthenticated`. A write that
-        may already have been applied fails with `UnknownOutcome` instead.
-        """
+        """Handle a node's rejection of the client's credentials."""
         ...
 
 
 class FrameQueue:
-    """The queue of frames that wait to be written to the stream to one node.
-
-    When too many bytes are queued, it marks the node as congested, so that the client stops sending
-    new requests to that node.
-    """
+    """The unsent frames of one link. While they are too large, the link is `congested`."""
 
     __slots__ = ("_connection", "_frames", "_link", "_size", "_wanted")
 
@@ -151,10 +122,7 @@ class FrameQueue:
         link.congested = False
 
     def put(self, frame: bytes) -> None:
-        """Send a frame immediately if the connection can accept it without blocking and no earlier
-        frame is queued. Otherwise queue the frame for the background task that writes to the
-        stream.
-        """
+        """Send `frame` immediately if that neither blocks nor reorders, or else queue it."""
         connection = self._connection
         if connection is not None and not self._frames and not connection.is_full:
             with contextlib.suppress(StreamBroken):  # the reader reports the error
@@ -167,7 +135,7 @@ class FrameQueue:
             self._wanted.set_result(None)
 
     async def get(self) -> bytes:
-        """Remove and return the oldest frame that is queued for sending; wait if there is none."""
+        """Remove and return the oldest frame, waiting for one if necessary."""
         while not self._frames:
             self._wanted = asyncio.get_running_loop().create_future()
             await self._wanted
@@ -176,9 +144,7 @@ class FrameQueue:
         return frame
 
     def clear_congestion(self) -> bool:
-        """End the backpressure on this connection if at most OUTBOX_BYTES_MAX bytes wait to be
-        sent. Return whether its `congested` flag changed.
-        """
+        """End the link's congestion if the queue has drained enough, and return whether it did."""
         if self._link.congested and self._size <= OUTBOX_BYTES_MAX:
             self._link.congested = False
             return True
@@ -230,7 +196,8 @@ class Pump(Generic[Frame]):
         """
         self.check_loop()
         if not self._flush_due:
-            self._flush_due, self._flush_due_at = True, self.loop.time()
+            self._flush_due = True
+            self._flush_due_at = self.loop.time()
             self.loop.call_soon(self._flush, context=self._context)
 
     def give_head_start(self) -> None:
@@ -259,9 +226,7 @@ class Pump(Generic[Frame]):
             self._thread = get_ident()
 
     def stop(self) -> list[asyncio.Task[None]]:
-        """Cancel the tasks that read and write the streams to nodes, and open no further streams.
-        Return the cancelled tasks, so that the caller can await them.
-        """
+        """Stop all streams permanently, and return their cancelled tasks to await."""
         self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -318,10 +283,9 @@ class Pump(Generic[Frame]):
         self._flush()
 
     def _check_for_stall(self, due_at: float) -> None:
-        """Check whether the event loop was blocked: a callback scheduled for the time `due_at` is
-        running much later. If so, report the delay, so that request deadlines can be extended.
-        """
-        now, since = self.loop.time(), max(due_at, self._ran_at)
+        """Report a stall to the core if the running callback was due much earlier, at `due_at`."""
+        now = self.loop.time()
+        since = max(due_at, self._ran_at)  # an earlier callback has reported the time before it
         self._ran_at = now
         if now - since > STALL_SECONDS:
             self._core.stalled(since, now)
@@ -360,10 +324,7 @@ class Pump(Generic[Frame]):
     # --- One link ---
 
     async def _serve(self, link: Link) -> None:
-        """Connect to a node, exchange handshakes, and pass each received frame to the protocol
-        state machine. Report the end of the stream to it too, whatever the cause. `link` holds the
-        node's address and connection state.
-        """
+        """Open `link`, and report its hello, its frames and its end to the core."""
         reason = "the client closed the stream"
         is_unauthenticated = False
         stream = self._connect(link.address, self._method)
@@ -422,14 +383,11 @@ class Pump(Generic[Frame]):
             return await stream.read()
 
     def _receive(self, link: Link, data: bytes) -> None:
-        """Parse a frame from a node, and pass it to the client's protocol state machine."""
         self._core.received(link, self._frame.FromString(data), self.loop.time())
         self.flush_soon()
 
     async def _write(self, stream: FrameStream, outbox: FrameQueue) -> None:
-        """Write the frames queued in `outbox` to `stream` until the stream breaks. Ignore that
-        failure, because the task that reads the stream reports it.
-        """
+        """Write the frames of `outbox` until the stream breaks, which the reading task reports."""
         with contextlib.suppress(StreamBroken):
             while True:
                 await stream.write(await outbox.get())

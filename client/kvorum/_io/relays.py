@@ -99,10 +99,15 @@ class Relays:
         return method not in STREAM_METHODS or self._is_required(address)
 
     def _is_required(self, address: str) -> bool:
-        directory, now = self.dispatcher.directory, _now()
+        directory = self.dispatcher.directory
+        now = _now()
+        # Other nodes still name the member as a leader, so it is alive.
         if directory.named_at.get(address, 0.0) - self._dialled_at[address] > FAILOVER_SECONDS:
             return True
-        lost = {one for one, since in self._dialled_at.items() if now - since > FAILOVER_SECONDS}
+        # Otherwise the member is required if every replica of one of its groups is unreachable.
+        lost = {
+            member for member, since in self._dialled_at.items() if now - since > FAILOVER_SECONDS
+        }
         return directory.is_reachable and any(map(lost.issuperset, directory.replica_sets(address)))
 
     def _is_outside(self, address: str) -> bool:
@@ -179,7 +184,8 @@ class Relays:
 
     async def _open_hedged(self, dial: Dial, address: str, method: str) -> Dialled:
         """Open a relay. If that is unusually slow, use the fastest of several attempts."""
-        started_at, chosen = _now(), None
+        started_at = _now()
+        chosen = None
         self._opening_since.append(started_at)
         attempts: dict[asyncio.Task[Dialled], float] = {}
         try:
@@ -201,15 +207,19 @@ class Relays:
     async def _try_endpoints(self, dial: Dial, address: str, method: str) -> Dialled:
         directory = self.dispatcher.directory
         failure = StreamBroken("no endpoint can relay to it")
+        if 0 < directory.level < RELAY_LEVEL:
+            raise failure
         if self._is_outside(address):
-            endpoints = [one for one in directory.endpoints() if one != address]
+            endpoints = [other for other in directory.endpoints() if other != address]
         else:
             endpoints = [
-                one for one in directory.addresses() if one in self._reachable and one != address
+                other
+                for other in directory.addresses()
+                if other in self._reachable and other != address
             ]
         # Endpoints that work come first, then those that have failed, then those never reached.
-        endpoints.sort(key=lambda one: self._reachable.get(one, _now()) or 0.0)
-        for endpoint in [] if 0 < directory.level < RELAY_LEVEL else endpoints * ATTEMPTS:
+        endpoints.sort(key=lambda endpoint: self._reachable.get(endpoint, _now()) or 0.0)
+        for endpoint in endpoints * ATTEMPTS:
             try:
                 return await open_relay(dial, endpoint, address, method)
             except StreamBroken as broken:
@@ -244,7 +254,9 @@ class _Temporary:
 
     def __init__(self, stream: Dialled, monitor: Coroutine[None, None, None]) -> None:
         self.wrapped = getattr(stream, "wrapped", stream)
-        self.read, self.write, self._close = stream.read, stream.write, stream.close
+        self.read = stream.read
+        self.write = stream.write
+        self._close = stream.close
         self._monitor = asyncio.ensure_future(monitor)
 
     async def close(self) -> None:
@@ -258,7 +270,10 @@ def _now() -> float:
 
 
 def _stream_of(task: "asyncio.Task[Any]") -> Dialled | None:
-    return task.result() if task.done() and not task.cancelled() and not task.exception() else None
+    if not task.done() or task.cancelled() or task.exception():
+        return None
+    stream: Dialled | None = task.result()
+    return stream
 
 
 async def _discard(task: "asyncio.Task[Any]", chosen: Dialled | None) -> None:

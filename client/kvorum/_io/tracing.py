@@ -32,18 +32,13 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class SpanTarget:
-    """Identifies the kvorum cluster in one client's OpenTelemetry spans. `attributes` are added to
-    each span, and `name` is appended to each span's name.
-    """
+    """The cluster in a client's spans: a suffix for their `name`, and their `attributes`."""
 
     name: str
     attributes: Mapping[str, str | int]
 
     @classmethod
     def of(cls, endpoints: Sequence[Endpoint], namespace_prefix: bytes) -> "SpanTarget":
-        """Build the OpenTelemetry span name suffix and attributes for a client, from its endpoints
-        and its namespace prefix.
-        """
         name = ""
         attributes: dict[str, str | int] = {"db.system.name": "kvorum"}
         # Several endpoints have no common address.
@@ -51,10 +46,11 @@ class SpanTarget:
             only = endpoints[0]
             found = split_address(only) if isinstance(only, str) else (only.name, only.port)
             assert found is not None, "the endpoints are validated"
-            name = attributes["server.address"] = found[0]
-            if found[1]:
-                attributes["server.port"] = found[1]
-                name = only if isinstance(only, str) else f"{name}:{found[1]}"
+            host, port = found
+            name = attributes["server.address"] = host
+            if port:
+                attributes["server.port"] = port
+                name = only if isinstance(only, str) else f"{host}:{port}"
         if namespace_prefix:
             name = namespace_prefix.removesuffix(b"/").decode(errors="backslashreplace")
             attributes["db.namespace"] = name
@@ -123,9 +119,7 @@ def _traced_scan(
 async def _traced_pages(
     pages: AsyncIterator[Iterable[T]], operation: str, target: SpanTarget
 ) -> AsyncIterator[Iterable[T]]:
-    """Yield each page of results from the iterator `pages`. Record an OpenTelemetry span for the
-    time spent fetching each page.
-    """
+    """Yield `pages`, and record a span for the fetch of each."""
     is_first = True
     while True:
         # The span is created afterwards, because reaching the end is usually not a request.
@@ -164,9 +158,7 @@ def _tracer() -> Any:
 
 @contextmanager
 def _span(operation: str, target: SpanTarget, started_at: int | None = None) -> Iterator[Any]:
-    """Record the enclosed `with` block as an OpenTelemetry span. `started_at`, if given, is the
-    span's start time in Unix nanoseconds.
-    """
+    """Record the block as a span. `started_at` is in Unix nanoseconds, and defaults to now."""
     with _tracer().start_as_current_span(
         f"{operation} {target.name}".rstrip(),
         kind=_api().SpanKind.CLIENT,

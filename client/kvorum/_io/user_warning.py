@@ -1,7 +1,4 @@
-"""Issue warnings that show the source line at which the application called the SDK.
-
-This works for both the asyncio client and the blocking client.
-"""
+"""Issue warnings that show the source line at which the application called the SDK."""
 
 import sys
 import warnings
@@ -14,7 +11,6 @@ from kvorum._types import Bytes
 
 
 def warn_application(message: str) -> None:
-    """Issue a `UserWarning` that shows the source line at which the application called the SDK."""
     prepare_warning(message)()
 
 
