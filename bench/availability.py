@@ -32,7 +32,8 @@ ROWS = (
     Row("cut-link", "cut", 16, "certificate"),
 )
 NAMES = ("n1", "n2", "n3")
-CLIENT_PROCESSES = 2
+CLIENT_PROCESSES = 10
+"""With hundreds of clients, one iteration of a process's loop can outlast a handshake's timeout."""
 SYNC_MS = {"slow": 2000, "hung": 3_600_000}
 OBSERVATION_SECONDS = 12.0
 """Longer than the default TTL of a lock, and than the time after which accounts are stale."""

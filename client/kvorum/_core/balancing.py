@@ -93,7 +93,7 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Mark the silent carriers of `calls` as suspect, and requeue each call that has no other."""
+        """Mark the silent carriers of `calls` as suspect, and requeue the calls with no other."""
         for call in calls:
             for link in call.carriers:
                 if not link.suspect and now - link.received_at > SILENCE_SECONDS + link.round_trip:

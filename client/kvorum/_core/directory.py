@@ -75,6 +75,8 @@ class Directory:
         self.level = 0
         """The highest feature level that any node has reported."""
         self._catalog_index = -1
+        self.has_costly_dials = False
+        """Whether a connection costs its node much CPU time, as a TLS handshake does."""
 
     # --- Cluster information ---
 
@@ -251,19 +253,51 @@ class Directory:
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
             return link.is_avoided(now), has_no_replica
 
+        idle = [link for link in links if link.state is LinkState.IDLE]
+        if self._must_wait_for_hint(route, now):
+            # A failed node is still dialled, because it may have returned and know the leader.
+            idle = [link for link in idle if link.failures]
         order = [(route.cursor + step) % len(links) for step in range(len(links))]
         for position in sorted(order, key=cost):
             link = links[position]
             opening = link.state is LinkState.OPENING and now - link.changed_at < PROBE_SECONDS
-            if opening or link.state is LinkState.READY or link.dialable(now):
+            may_dial = link in idle and link.dialable(now)
+            if opening or link.state is LinkState.READY or may_dial:
                 route.cursor = position + 1
                 route.steps += 1
                 route.set_target(link, now, trusted=False)
                 return link
-        retry_times = [link.retry_at for link in links if link.state is LinkState.IDLE]
+        retry_times = [link.retry_at for link in idle]
         delay = SEARCH_SECONDS + self.overload_delay(now)
         route.search_at = max(min(retry_times, default=0.0), now + delay)
         return None
+
+    def _must_wait_for_hint(self, route: Route, now: float) -> bool:
+        """Return whether to wait until a node names the leader, instead of dialling another one.
+
+        After a failover, all clients reconnect together, and their handshakes queue. Dialling every
+        replica would multiply that work. It is also unnecessary once the untried replicas are not a
+        majority, because a leader then needs the vote of a node that the client already tries.
+        """
+        if not self.has_costly_dials or route.any_replica:
+            return False
+        # That node may be unreachable only for this client, so leave time to try the others.
+        if route.has_used_half_of_timeout(now):
+            return False
+        replicas = self.replicas(route.group)
+        working = [link for link in replicas if not link.failures and not link.suspect]
+        untried = [link for link in working if link.state is LinkState.IDLE]
+        return len(untried) < len(working) and len(untried) <= len(replicas) // 2
+
+    def scatter(self, route: Route, lost: Link) -> None:
+        """Start the next search of `route` at a random node other than that of `lost`.
+
+        All clients lose a failed leader together, and would otherwise dial the same node first.
+        """
+        links = self._links.values()
+        positions = [position for position, link in enumerate(links) if link is not lost]
+        if self.has_costly_dials and positions:
+            route.cursor = positions[int(self._jitter() * len(positions))]
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
         """Choose the next target after `link` has rejected a request, preferably the leader that
