@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from kvorum import Compacted, KvorumError
 from kvorum._archive.errors import InvalidArchive
-from kvorum._archive.follower import Follower, Options
+from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.lookup import NotCovered
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.segment_file import SegmentReader
@@ -126,7 +126,7 @@ class Followers:
     async def _connect(self, kv):
         while True:
             try:
-                return await Follower.connect(kv, self._store, self._options)
+                return await Archiver.connect(kv, self._store, self._options)
             except KvorumError:
                 await asyncio.sleep(1)  # a service manager restarts the command
 

@@ -19,8 +19,8 @@ from kvorum import AsyncClient, InvalidRequest
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.internals.archive import (
+    Archiver,
     ChangeFeed,
-    Follower,
     Options,
     Report,
     inspect_archive,
@@ -87,7 +87,7 @@ def follow(archive: str, keep: float | None, interval: float) -> None:
     store, _ = open_store(archive, create=True)
 
     async def run(client: AsyncClient) -> None:
-        follower = await Follower.connect(
+        follower = await Archiver.connect(
             client, store, Options(keep, interval, _report, progress_bar)
         )
         try:

@@ -1,15 +1,15 @@
 """The parts of the SDK's private archive package that the CLI uses."""
 
 from kvorum._archive.change_feed import ChangeFeed
-from kvorum._archive.follower import Follower, Options
+from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.inspection import Report, inspect_archive
 from kvorum._archive.lookup import is_archive, open_archives, open_store, time_text
 from kvorum._archive.reporter import reported_location
 from kvorum._archive.state import archived_state
 
 __all__ = [
+    "Archiver",
     "ChangeFeed",
-    "Follower",
     "Options",
     "Report",
     "archived_state",

@@ -577,7 +577,3 @@ class Archiver:
         if (self._state, self._state_text) != (state, text):
             self._state, self._state_text = state, text
             self._options.report(state, text)
-
-
-Follower = Archiver
-"""The name that the CLI imports."""

@@ -1,10 +1,8 @@
 """The key-value interface on which recipes, transactions and undo build."""
 
-from kvorum._kv.reading import ReadMethods, as_staleness_ms, scan_groups
+from kvorum._kv.reading import ReadMethods
 from kvorum._kv.txn import TxnMethods
-from kvorum._kv.writing import WriteMethods, exchange, is_unchanged
-
-__all__ = ["KeyValue", "as_staleness_ms", "exchange", "is_unchanged", "scan_groups"]
+from kvorum._kv.writing import WriteMethods
 
 
 class KeyValue(ReadMethods, TxnMethods, WriteMethods):

@@ -31,7 +31,7 @@ from kvorum._errors import (
     Unavailable,
 )
 from kvorum._io.caller import Caller
-from kvorum._kv.key_value import as_staleness_ms
+from kvorum._kv.reading import as_staleness_ms
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.watch import Watch
 from kvorum._operations import as_bytes

@@ -12,7 +12,7 @@ from functools import partial
 
 from kvorum._core.results import GET
 from kvorum._errors import Compacted
-from kvorum._kv.key_value import scan_groups
+from kvorum._kv.reading import scan_groups
 from kvorum._kv.timeline import Revisions, Timeline, item_at
 from kvorum._types import Item
 from kvorum._undo.target import lower_bound

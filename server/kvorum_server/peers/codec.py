@@ -124,8 +124,8 @@ def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
     arm = proto.WhichOneof("message")
     if arm is None:
         raise MalformedFrame(
-            "the peer sent a Raft message that is empty or has a type that this release does not "
-            "support"
+            "the peer sent a consensus message that is empty or has a type that this release does "
+            "not support"
         )
     return Envelope(
         proto.group, proto.source_replica, proto.target_replica, _DECODERS[arm](getattr(proto, arm))
@@ -179,7 +179,7 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
         except DecodeError as error:
             raise MalformedFrame(
                 f"the peer sent log entry {proto.index}, which is not a valid configuration of a "
-                f"Raft group: {error}"
+                f"group: {error}"
             ) from None
     return Entry(proto.index, proto.term, kind, proto.stamp, proto.level, proto.payload)
 

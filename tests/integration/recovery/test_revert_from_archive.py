@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvorum import ArchiveError, Compacted, InvalidRequest, KeyNotFound
-from kvorum._archive.follower import Follower, Options
+from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.store import DirectoryStore
 from kvorum._undo.sources import ReadProgress
@@ -36,7 +36,7 @@ def archive(tmp_path):
 async def archive_mistake(kv, archive):
     """Archive a good and a bad value of the key "k", and return a time between them."""
     options = Options(3600, 0.01, print, lambda _: nullcontext(show_nothing))
-    follower = await Follower.connect(kv, DirectoryStore(archive, create=True), options)
+    follower = await Archiver.connect(kv, DirectoryStore(archive, create=True), options)
     await kv.put("k", "first")
     await follower.step()
     await kv.put("k", "good")

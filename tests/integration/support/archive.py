@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from kvorum._archive.follower import Follower, Options
+from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.inspection import inspect_archive
 from kvorum._archive.lookup import locate, open_archives
 from kvorum._archive.merge import Merge
@@ -41,7 +41,7 @@ class Site:
     async def follower(self, keep=3600, interval=0.01, store=None):
         options = Options(keep, interval, self._report, self._progress)
         store = store or DirectoryStore(self.root, create=True)
-        return await Follower.connect(self.kv, store, options)
+        return await Archiver.connect(self.kv, store, options)
 
     def _progress(self, activity):
         return nullcontext(lambda *_: self.events.append(activity))
