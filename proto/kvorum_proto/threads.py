@@ -29,6 +29,7 @@ async def in_daemon_thread(call: Callable[[], T]) -> T:
     Unlike with a pool, a call that hangs does not delay the exit.
     """
     result: Future[T] = Future()
+    # A running future cannot be cancelled, so it accepts its result even if no task awaits it.
     result.set_running_or_notify_cancel()
 
     def run() -> None:

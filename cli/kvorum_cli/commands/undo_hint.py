@@ -27,17 +27,21 @@ class UndoHint:
     writes_ttls: bool = False
     """Whether the change may create keys with a TTL, which a revert does not delete."""
     point: int | datetime | None = None
+    """The revision or time to revert to, or None if it is unknown."""
     restores_ttls: bool = False
 
     async def prepare(self, client: AsyncClient) -> None:
         """Record the state before the change."""
-        # The change may work without read permission, feature level 6 or correct clocks.
+        # `restore_point` needs read permission, feature level 6 and correct clocks. The change does
+        # not, so it continues without a hint.
         with suppress(InvalidRequest, PermissionDenied):
             self.point = await client.restore_point(prefix=self.prefix)
         self.restores_ttls = records_ttls(client)
 
     async def advance_to_delete(self, client: AsyncClient) -> None:
-        """Move a time to just before the first delete, to include the writes since `prepare`."""
+        """If `point` is a time, move it to just before the first delete, so that the revert keeps
+        the writes since `prepare`.
+        """
         self.is_inexact = True
         if not isinstance(self.point, datetime):
             return
@@ -54,7 +58,7 @@ class UndoHint:
                     self.point = event.time - MICROSECOND
                 elif event.time and event.key in deleted:
                     put_times.append(event.time)
-            # A time cannot separate the writes of one log entry.
+            # A put in the same log entry as the delete has the same time, so the revert misses it.
             self.is_inexact = max(put_times, default=self.point) > self.point
 
     def show(self) -> None:

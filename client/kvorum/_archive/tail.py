@@ -53,7 +53,7 @@ class Tail:
 
     @classmethod
     def read(cls, archive: Archive, numbers: list[int] | None = None) -> "Tail":
-        """Find the tail among the segments `numbers`, or list the archive."""
+        """Return the tail of the segments `numbers`, by default of all segments in the archive."""
         numbers = numbers or archive.numbers()
         number = max(numbers, default=0) + 1
         last = archive.first_readable(reversed(numbers))
@@ -72,7 +72,9 @@ class Tail:
         return Tail(self.number, self.last, damage, is_damaged=True)
 
     def refreshed(self, archive: Archive) -> "Tail":
-        """Return the current tail. Another archiver may have appended, or a user deleted."""
+        """Return the current tail. Another archiver may have added segments, or a user may have
+        deleted some.
+        """
         tail = self
         while archive.exists(segment_name(tail.number)):
             if (segment := archive.first_readable([tail.number])) is None:
@@ -85,7 +87,9 @@ class Tail:
         return Tail.read(archive)
 
     def is_intact(self, archive: Archive) -> bool:
-        """Return whether `last` is still stored. Another archiver reuses a lost number."""
+        """Return whether `last` is still stored. If it was lost, another archiver may have reused
+        its number, so the checksums are compared.
+        """
         stored = archive.first_readable([self.last.header.number])
         return stored is not None and stored.checksum == self.last.checksum
 
@@ -214,7 +218,7 @@ def _idle_since(before: SegmentGroup, now: SegmentGroup) -> int:
     """Return a log time by which a partition without new changes had reached its last revision."""
     if before.idle_since:
         return before.idle_since
-    # Only `start` is read before the log time, so a higher `through` may have been reached later.
+    # The partition had reached `start` by `log_time`, but a higher `through` possibly only later.
     return before.log_time if before.start == before.through else now.log_time
 
 
@@ -222,8 +226,8 @@ def append(archive: Archive, header: SegmentHeader, file: BinaryIO, checksum: by
     """Store the segment in `file`. Return the new tail, or None if another archiver was first."""
     size_bytes = file.tell()
     if size_bytes > EXCLUSIVE_BYTES_MAX:
-        # The upload would not be conditional, so it gets a unique name. A small segment that refers
-        # to it then competes for the number.
+        # The store cannot write so large an object conditionally. It therefore gets a unique name,
+        # and a small segment that refers to it competes for the number.
         header.body.CopyFrom(archive.add("bodies", header.number, file, checksum))
         file = io.BytesIO()
         checksum = SegmentWriter(file, header).finish()

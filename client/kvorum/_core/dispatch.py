@@ -234,8 +234,8 @@ class Dispatcher:
         if self.table is None:
             return "is not part of a complete cluster yet"
         named = self.directory.learn(hello)
-        if another := self.directory.identity_mismatch(link, hello):
-            return another  # its hello has supplied all addresses, including its own
+        if mismatch := self.directory.identity_mismatch(link, hello):
+            return mismatch  # its hello has supplied all addresses, including its own
         link.become_ready(now)
         self._log.info("connected to %s", link.address)
         for call in self.contact.queries:

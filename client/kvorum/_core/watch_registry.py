@@ -164,6 +164,7 @@ class WatchRegistry:
     def behind(self, reader: Reader, revisions: Mapping[int, int]) -> list[Feed]:
         """Return the feeds of `reader` that have not reached their group's entry in `revisions`."""
         self._apply_progress(reader)
+        # `feed.revision` is the first revision that may still have undelivered events.
         return [feed for feed in reader.feeds if feed.revision <= revisions[feed.group]]
 
     def leave(self, feed: Feed, now: float) -> None:
@@ -199,7 +200,7 @@ class WatchRegistry:
         return places
 
     def received_at(self, reader: Reader) -> float:
-        """Return the time of the last message from the most silent of the watch's nodes."""
+        """Return the time since which one of the watch's nodes has sent nothing."""
         self._apply_progress(reader)
         return min(feed.received_at for feed in reader.feeds)
 
@@ -208,7 +209,7 @@ class WatchRegistry:
             if feed.carrier is not None:
                 feed.carrier.apply_progress(feed)
 
-    # --- Shell interface ---
+    # --- Called by the pump ---
 
     def links_to_open(self) -> list[Link]:
         """Return the links that the caller must open, and then report with `opened` or `broken`."""
@@ -224,6 +225,7 @@ class WatchRegistry:
         ]
         if any(self._waiting.values()):
             links = (stream.link for stream in self._streams.values())
+            # Without an open stream, retry less often while nodes are slow to accept connections.
             delay = 0.0 if wakes else shortest_overload_delay(links, self._assigned_at)
             wakes.append(self._assigned_at + ASSIGN_SECONDS + delay)
         return min(wakes, default=None)
@@ -254,8 +256,8 @@ class WatchRegistry:
                 self.abandon(WrongCluster(f"{link.describe()}; {REPLACED}"))
             return link.reason
         self._dispatcher.directory.learn(hello)
-        if another := self._dispatcher.directory.identity_mismatch(link, hello):
-            return another
+        if mismatch := self._dispatcher.directory.identity_mismatch(link, hello):
+            return mismatch
         link.become_ready(now)
         self._streams[link.address].begin(now)
         return None
@@ -372,6 +374,7 @@ class WatchRegistry:
                     stream.link.become_opening(now)
                     self._to_open.append(stream.link)
                     break
+                # Fill the stream to the next multiple of the limit. `_choose` then prefers another.
                 capacity = self._feeds_per_stream - len(stream.feeds) % self._feeds_per_stream
                 for feed in list(islice(feeds, capacity)):
                     del feeds[feed]

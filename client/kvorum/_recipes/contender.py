@@ -88,11 +88,12 @@ class Contender:
 
     async def leave(self) -> None:
         """Revoke the lease, and wait until its key is deleted or the cluster is unreachable."""
-        # A fenced write in another partition may still have the key locked.
         if groups := await self._leases.give_up(self.kept_lease):
+            # The revocation skips a key that a fenced write in another partition has locked.
             caller = self._leases.caller
             await wait_for_key_deletion(caller, self.kept_lease.lease, groups, caller.seconds(None))
         if self.kept_lease.was_missing:
+            # The lease had already ended, so the hold was lost before this release.
             self.lose()
 
     def fence(self, key: bytes, token: int) -> Fence:
@@ -136,7 +137,7 @@ async def contend(
     reads: Sequence[Range] = (),
     unless: Sequence[bytes] = (),
 ) -> Contender:
-    """Join the queue under `prefix`. The result's `seen` has `reads` as of just before that.
+    """Join the queue under `prefix`. The same txn first runs `reads`, which fill `seen`.
 
     Raise `NotEmpty` if a key exists under one of the prefixes `unless`, or `Unavailable`. After a
     failure, the key does not remain.
@@ -170,12 +171,13 @@ async def send_grant(
 ) -> tuple[Contender, list[Result]]:
     """Send a txn that ends with the grant of `lease` and a put under `prefix`, and keep the lease.
 
-    The failure branch may be another such txn. Also return the results that precede the grant.
-    If the txn fails but may have been applied, `undo` runs before the lease is revoked.
+    The failure branch may be another such txn. Return the contender and the results that precede
+    the grant. If the call raises an error although the txn may have been applied, `undo` runs and
+    the lease is revoked.
     """
     caller = leases.caller
     group = (await caller.table("txn", None)).group_of(prefix)
-    caller.connections.pump()
+    caller.connections.pump()  # raises `ClientClosed` here, where nothing has to be undone
     since = leases.now()
     try:
         response = await caller.command(caller.dispatcher.route(group), batch, TXN, None)

@@ -16,7 +16,8 @@ releases the successor's hold. The first rule that applies to a caller decides:
 2. It has *inherited* a hold if its context is a copy of the owner's, as in a child task. It can
    use that hold's token and fence, and can release a hold that came from `acquire`.
 3. Otherwise it is *unrelated*. The properties describe the oldest hold, which after a loss is the
-   lost one. Its releases are counted, and end a valid hold only once they outnumber the lost ones.
+   lost one. Its release may come from a lost holder, so such releases are counted, and end a
+   valid hold only once they outnumber the lost holds.
    It gets a fence only in the cases that `_borrow` accepts.
 
 There are three special cases:
@@ -25,9 +26,9 @@ There are three special cases:
   copy's properties describe that hold for every caller.
 * A lost hold is *disowned* once `owned` has reported the loss. Its owner may then acquire the lock
   again without a release.
-* While a lost and a valid hold coexist, one that has outlived its call in a thread pool is
-  *ambiguous*. Its thread may be serving either holder, so rules 1 and 2 ignore it. Only a
-  reentrant lock can still be re-entered from that thread.
+* A hold is *ambiguous* if a call in a thread pool acquired it, that call has returned, and the
+  object has both a lost and a valid hold. The pool's thread may now serve either holder, so rules
+  1 and 2 ignore the hold. Only a reentrant lock can still be re-entered from that thread.
 """
 
 import asyncio
@@ -110,8 +111,9 @@ class Lock:
         self._pinned: Hold | None = None
         """The hold that this object stands for, if it is a copy that `__aenter__` has returned."""
         self._source: Lock | None = None
-        """The original of such a copy, which must not be reported as dropped meanwhile."""
+        """The original of such a copy, kept alive so that its `__del__` does not warn."""
 
+    # `is_exiting` is a default argument, because module globals may be cleared at exit.
     def __del__(self, is_exiting: Callable[[], bool] = sys.is_finalizing) -> None:
         if is_exiting() or not hasattr(self, "_state"):  # the constructor may have failed
             return
@@ -140,8 +142,8 @@ class Lock:
     def owned(self) -> bool:
         """Whether the calling thread or task has acquired this object, and still holds it.
 
-        Once this has reported a loss, the caller need not release the lock. Do not combine this
-        with releases of the same object from unrelated threads or tasks.
+        If `owned` is false after a loss, the caller need not release the lock. Do not rely on that
+        if other threads or tasks also release this object.
         """
         caller = Owner.of_caller()
         hold = own_hold(self._related(caller), caller)
@@ -339,7 +341,8 @@ class Lock:
         return hold
 
     def _forget_disowned(self, caller: Owner) -> None:
-        """Drop the lost holds that `caller` has replaced, because one release will end both."""
+        """Drop the disowned holds of `caller`, which will release only its new hold."""
+        # An unmatched release may belong to a disowned hold, which must then stay to absorb it.
         if not self._state.unmatched_releases:
             for hold in self._related(caller):
                 if hold.is_disowned and own_hold([hold], caller):
@@ -350,8 +353,8 @@ class Lock:
         outer = self._own_under(self._queue.prefix, caller)
         if outer is None:
             return None
-        # A lock that is not reentrant continues only to raise `LockLost` for an unreported loss of
-        # this object. In all other cases, the caller joins the wait queue.
+        # A lock that is not reentrant joins the wait queue, unless this object has a loss that
+        # `owned` has not reported. That case raises `LockLost` below.
         if not self._reentrant and (outer.lock is not self._state or outer.is_disowned):
             return None
         if outer.is_disowned and not outer.encloses(caller, is_block=is_block):
@@ -476,6 +479,7 @@ class Lock:
                 f"{self._name} is held by a 'with' block of another thread or task, which will "
                 "release it; call release() only if lock.owned is true"
             )
+        # Otherwise only lost holds remain, and releasing a lost lock is not an error.
 
     def _warn_if_ambiguous(self, holds: list[Hold]) -> None:
         if len({hold.contender for hold in holds}) > 1:
@@ -562,13 +566,13 @@ class Lock:
         failure = hold.guard.exit(error) if hold.is_block else None
         hold.is_block = False
         await self._release(hold)
-        # A break since the last renewal shows only in the result of the release.
+        # If another client has revoked the lease since its last renewal, only the release shows it.
         if error is None and failure is None and (reason := hold.contender.loss()):
             return hold.guard.failure(reason)
         return failure
 
     async def _exit_after_loss(self, candidates: list[Hold]) -> KvorumError:
-        """Count an exit that may be that of a lost block or of its successor's, like a release."""
+        """Count an exit that may be a lost block's as an unmatched release, and return the loss."""
         lost = next(hold for hold in candidates if not hold.contender.is_held)
         failure = lost.guard.failure(lost.contender.loss())
         for hold in candidates:

@@ -170,6 +170,7 @@ class BackupService:
             if view.saved.revision >= parsed.revision_min and not view.is_sweeping:
                 return header, view
             view.close()
+            # A sweep delays every replica, so another node would not respond sooner.
             if loop.time() >= deadline and not view.is_sweeping:
                 return Error(
                     code=UNAVAILABLE,

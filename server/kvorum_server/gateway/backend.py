@@ -88,7 +88,7 @@ class Sink(Protocol):
 
 
 class ClusterRequest(Pending):
-    """A query or command in flight. It is the ``Promise`` of its call."""
+    """A query or command in flight. The SDK completes it as the ``Promise`` of ``call``."""
 
     def __init__(self, caller: Caller, deadline_max: float) -> None:
         super().__init__()
@@ -131,7 +131,9 @@ class ClusterRequest(Pending):
         if call is None:
             return True
         # A local read need not stay in flight, because the replica's own limit counts it.
-        if (self.is_local and isinstance(call, CommandCall)) or call.carriers:
+        is_local_write = self.is_local and isinstance(call, CommandCall)
+        was_sent_to_node = bool(call.carriers)
+        if is_local_write or was_sent_to_node:
             now = asyncio.get_running_loop().time()
             call.deadline = self.deadline_max = min(call.deadline, now + CANCELLED_SECONDS)
             return False
@@ -160,9 +162,7 @@ class Shared:
         return self._table
 
     def extend_deadlines(self, group: int, now: float) -> None:
-        """Give the requests to `group` more time, because its replicas are busy with a *sweep*: a
-        large delete that is applied in many steps.
-        """
+        """Give the requests to `group` more time, because its replicas are busy with a sweep."""
         for client in self.clients.values():
             for call in (*client.local.pending.values(), *client.caller.dispatcher.pending.calls):
                 request = call.promise

@@ -87,12 +87,13 @@ class ReplicaRegistry:
         self._is_reachable = is_reachable
         self._last_transfer = recovered.boot << 32  # keeps the ids unique across restarts
         self._unwritten: list[Record] = list(recovered.unwritten)
-        """Records from startup, which note that a replica has lost its state."""
+        """Records from startup, which note that a replica has lost or regained its state."""
         found = recovered.replicas.values()
-        named = {replica.space for replica in found if not replica.state_lost}
+        # Any other space holds an incomplete snapshot, or a state that was replaced or lost.
+        in_use = {replica.space for replica in found if not replica.state_lost}
         spaces = overlay.engine.spaces()
         for space in spaces:
-            if space not in named:
+            if space not in in_use:
                 overlay.engine.drop(space)
         # A crash may restore a space that was just dropped, so never reuse its number.
         self._last_space = max([0, *spaces, *(replica.space for replica in found)])
@@ -208,11 +209,13 @@ class ReplicaRegistry:
         """
         if self.by_group.get(replica.group) is not replica:
             return
-        # Another transfer has replaced this one, and its rows were not part of this flush.
+        # A newer transfer has replaced `receiver`, and the newer rows are not durable yet.
         if replica.transfers.receiver is not receiver:
             return
         consensus = replica.consensus
         meta = receiver.meta
+        # A rebuilding replica keeps its log if that covers the snapshot. Otherwise the snapshot
+        # replaces the log, unless the snapshot is obsolete.
         keeps_log = consensus.rebuilding and consensus.rebuild(meta)
         if not keeps_log and not consensus.install(meta):
             replica.transfers.abandon()

@@ -34,8 +34,7 @@ FLUSH_MS = 500
 """The minimum interval between the early flushes of a node near its quota."""
 
 QUOTA_EXCEEDED = "storage quota exceeded"
-"""Never reword this: nodes before release 0.6 recognize the rejection by its message."""
-"""The start of the error message in every release. A full disk has the same error code."""
+"""Never reword this: nodes before release 0.6 distinguish it from a full disk by the message."""
 
 GARBAGE_BYTES_MIN = 8 * MIB
 GARBAGE_DIVISOR = 4

@@ -54,6 +54,7 @@ class ReplicaReport:
     """The part of the ``verify`` report that describes one replica.
 
     ``applied`` is None if the state could not be read. ``rows`` has the row count of each table.
+    ``skipped`` has the indexes that ``recover --skip-entry`` has marked.
     """
 
     group: int
@@ -97,9 +98,7 @@ class DirectoryReport:
         return not self.findings.count
 
     def as_json(self) -> str:
-        """Return the report as JSON. ``findings`` lists a limited number of the corruptions found,
-        and ``damage`` counts all of them.
-        """
+        """Return the report as JSON. ``damage`` also counts the findings that are not listed."""
         values = {
             "directory": self.directory,
             "clean": self.is_clean,

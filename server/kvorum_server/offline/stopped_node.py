@@ -78,7 +78,8 @@ def _files_of_root(data: Path) -> Iterator[tuple[int, str, int]]:
 def write_records(disk: FileDisk, records: Sequence[Record]) -> None:
     """Append `records` atomically to the log of a stopped node, and sync the log.
 
-    If a new segment is needed, it gets the size of the smallest existing segment.
+    The node's configured segment size is unknown here, so a new segment gets the size of the
+    smallest existing one.
     """
     sizes = []
     for name in disk.names():

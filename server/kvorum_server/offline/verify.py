@@ -252,6 +252,7 @@ def _check_spaces(
                 group.applied = rows.meta.index if rows.meta is not None else 0
                 continue
             rows_read = sum(1 for _ in engine.scan(space_prefix(space), space_prefix(space + 1)))
+            # If the log yields no replicas, it is unknown which spaces are in use.
             if replica is None and check.replicas:
                 report.notes.append(
                     f"{rows_read} rows with key prefix {space} belong to no replica (they are "

@@ -1,9 +1,9 @@
 """The handshake that starts every stream between two nodes.
 
 Each side sends a PeerHello and validates the other's. The rejecting side closes the stream with a
-one-line reason and remedy. A *fresh* node, one that belongs to no cluster yet, treats a rejection
-as fatal, because an operator is watching its first start. A cluster member logs the rejection and
-continues, so that an outsider cannot stop a healthy member.
+one-line reason and remedy. A *fresh* node, one that belongs to no cluster yet, treats every
+rejection except `NotExpected` as fatal, because an operator is watching its first start. A cluster
+member logs the rejection and continues, so that an outsider cannot stop a healthy member.
 
 The handshake detects a node that runs on a copy of a data directory in two ways:
 

@@ -37,6 +37,7 @@ class PeerConnections:
         dialler: NodeDialler | None = None,
     ) -> None:
         self.streams: PeerStreams
+        """Set by the node once its ``NodeCore`` exists."""
         self._fail = fail
         self._transport = transport
         self._dialler = dialler or NodeDialler()
@@ -133,6 +134,7 @@ class PeerConnections:
             return decision.peer.identity
         except StreamBroken as broken:
             if broken.status == "UNIMPLEMENTED":
+                # The node runs release 0.1, so use the frame protocol next time.
                 self._frames_only_addresses.add(contact.address)
             self.streams.failed(contact, broken.status, str(broken))
             return 0

@@ -1,8 +1,9 @@
 """Limits the memory of unauthenticated connections. This module performs no I/O.
 
 A connection is unauthenticated until a handler accepts its first complete request. At a limit, the
-oldest connection from the source (IPv4 address or IPv6 /64) with the most connections is closed. A
-flood from one source therefore does not lock out other clients.
+oldest connection from the source (IPv4 address or IPv6 /64) with the most connections is closed. At
+the limit on buffered bytes, the largest connection from the source with the most bytes is closed
+instead. A flood from one source therefore does not lock out other clients.
 
 This module also limits the file descriptors of all incoming connections, authenticated or not, so
 that enough remain for the node's write-ahead log files.
@@ -157,6 +158,7 @@ class UnauthenticatedConnections:
 
     def leave(self, connection: UnauthenticatedConnection) -> None:
         """Stop counting the closed `connection`. Idempotent."""
+        # This releases everything except the file descriptors, which are subtracted below.
         self.mark_authenticated(connection)
         self.files -= connection.files
         self._authenticated_files -= connection.files

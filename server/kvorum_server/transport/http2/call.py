@@ -151,7 +151,7 @@ class Call:
         if self._unacknowledged_bytes:
             self._acknowledge(self._unacknowledged_bytes)
             self._unacknowledged_bytes = 0
-            self._context.outbox.added(0)
+            self._context.outbox.request_flush()
         self._deliver()
 
     def _acknowledge(self, size: int) -> None:
@@ -191,7 +191,9 @@ class Call:
         end = len(buffer) if self.kind == PLAIN else _end_of_message(buffer)
         if end > PREFIX_BYTES + MESSAGE_BYTES_MAX:
             raise too_large()
-        if self.kind != PLAIN and (end < len(buffer) or (self.is_half_closed and not buffer)):
+        has_several = end < len(buffer)
+        has_none = self.is_half_closed and not buffer
+        if self.kind != PLAIN and (has_several or has_none):
             raise BadRequest(
                 Status.UNIMPLEMENTED,
                 "this gRPC method needs exactly one request message, but the client sent none or "
@@ -207,7 +209,8 @@ class Call:
         self._pass_to_handler(message)
 
     def _pass_to_handler(self, message: bytes) -> None:
-        # A call holds memory if its message did not arrive together with its headers.
+        # The caller may have lost its access since the headers, so a late message needs a recheck.
+        # A call holds memory only if its message did not arrive together with its headers.
         is_late = self._held_bytes > 0 and not self.has_request
         self.has_request = True
         if self.counts is not None:
@@ -294,7 +297,7 @@ class Call:
         stream_id = self.stream_id
         if self.counts is not None:
             self.counts.sent_bytes += len(message)
-            self.counts.ended[0] += 1
+            self.counts.ended[0] += 1  # the status OK
         self._end(len(message))
         try:
             engine.send_response(stream_id, RESPONSE_HEADERS)
@@ -326,7 +329,7 @@ class Call:
         if self.is_over:
             return
         self._has_sent_headers = True
-        self._context.outbox.added(0)
+        self._context.outbox.request_flush()
         try:
             self._context.engine.send_response(self.stream_id, headers)
         except EngineError:
@@ -381,7 +384,7 @@ class Call:
 
     def reset(self, error_code: int) -> None:
         """Reset the stream, discard its unsent messages, and cancel the handler."""
-        self._context.outbox.added(0)
+        self._context.outbox.request_flush()
         try:
             self._context.engine.reset_stream(self.stream_id, error_code)
         except EngineError:
@@ -405,7 +408,7 @@ class Call:
         if not self.is_over:
             self._count_end(Status.CANCELLED)
             handler = self.handler
-            self.is_half_closed = True
+            self.is_half_closed = True  # the stream is gone, so `_end` must not reset it
             self._end(0)
             if handler is not None:
                 handler.cancelled()

@@ -110,7 +110,7 @@ class Http2Connection:
             # Most requests arrive whole, and never count against the request budget.
             if not call.has_request:
                 call.account()
-        self.outbox.added(0)
+        self.outbox.request_flush()
         return len(started)
 
     def _handle_events(self, started: list[Call]) -> None:
@@ -293,7 +293,7 @@ class Http2Connection:
             send_frame()
         except EngineError:  # the engine is already terminating the connection
             return
-        self.outbox.added(0)
+        self.outbox.request_flush()
 
     @property
     def is_drained(self) -> bool:

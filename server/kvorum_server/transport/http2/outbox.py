@@ -56,6 +56,9 @@ class Outbox:
         """Count `size` more unsent bytes, and request a flush."""
         self.unsent_bytes += size
         self._budget.unsent_bytes += size
+        self.request_flush()
+
+    def request_flush(self) -> None:
         if not self.is_flush_due:
             self.is_flush_due = True
             self._wake()
@@ -91,7 +94,7 @@ class Outbox:
     def wait(self, stream_id: int, size: int) -> None:
         """Make :meth:`take_writable` return `stream_id` once it may send `size` bytes."""
         self._waiting[stream_id] = size
-        self.added(0)
+        self.request_flush()
 
     def take_writable(self) -> list[int]:
         """Remove and return the waiting streams that now have capacity."""
