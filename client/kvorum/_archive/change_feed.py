@@ -34,7 +34,7 @@ BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.b
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """The position of a cluster at one time. See `SegmentHeader` for the fields."""
+    """A cut, with the time at which it was taken. `SegmentHeader` has the first four fields."""
 
     time_us: int
     clock_offset_us: int
@@ -66,19 +66,20 @@ class ChangeFeed:
 
     async def connect(self, purpose: str = "backup follow") -> bytes:
         """Check the feature level and the permission, and return the cluster's id."""
-        await self._caller.table(purpose, None)
+        await self._caller.table(purpose, None)  # connects, so that the level is known
         if self._caller.dispatcher.directory.level < ARCHIVE_LEVEL:
             raise InvalidRequest(
                 f"a continuous backup requires feature level {ARCHIVE_LEVEL}; upgrade all nodes "
                 "and run 'kvorum cluster level'"
             )
-        await self._catalog()
+        await self._catalog()  # fails without the capability `backup`
         return self._caller.dispatcher.cluster_id
 
     async def cut(self) -> Cut:
-        """Return the current position, without `after` and `floor`."""
-        # Each round must end in all partitions before the next starts. The first one precedes the
-        # reading of the clocks, so its revisions were certainly reached before `time_us`.
+        """Return the current position. Its groups lack `after` and `floor`, which `Tail` sets."""
+        # Each round of queries must end in all partitions before the next starts. The first round
+        # precedes the reading of the clocks, so its revisions were certainly reached before
+        # `time_us`.
         starts = await self._positions(await_prepared=False)
         clocks, started_us = await self._clocks()
         local_us = time.time_ns() // 1000
@@ -160,7 +161,8 @@ class ChangeFeed:
             query.changes.cursor = result.cursor
             has_more = bool(result.cursor)
             if result.page.changes:
-                # A compaction of what has been read must not fail the rest.
+                # A compaction of the revisions that have been read must not fail the next page. The
+                # last revision may continue on that page, so it stays in the range.
                 query.changes.after_revision = result.page.changes[-1].item.mod_revision - 1
 
     async def record(self, report: RecordArchive) -> None:
@@ -181,7 +183,7 @@ class ChangeFeed:
         return archives_of(status)
 
     async def _clocks(self) -> tuple[list[ChangesResult], int]:
-        """Return the positions, and the monotonic time at which they were requested."""
+        """Return each leader's clock, and the monotonic time at which the clocks were requested."""
         while True:
             started_us = _monotonic_us()
             positions = await self._positions(await_prepared=False)

@@ -15,7 +15,7 @@ from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 BATCH_SEGMENTS = 16
-"""The segments that are read together. No read continues while the search is suspended."""
+"""The number of segments that are read concurrently. All reads end before a batch is yielded."""
 
 GroupChanges = list[tuple[int, HistoryEvent]]
 """Changes with their groups."""
@@ -54,7 +54,8 @@ class ChangeSearch:
     def batches(self) -> Iterator[Batch]:
         """Yield the changes. Those of different partitions are ordered by time."""
         numbers = self._index.numbers
-        # The times increase only within a run. A damaged end counts as a part of the last run.
+        # The times increase only within a run, so each run is searched separately. Damaged segments
+        # at the end of a run have no readable `run_start`, and count as a part of that run.
         while last := self._archive.first_readable(reversed(numbers)):
             start = bisect_left(numbers, last.header.run_start)
             selected = self._select(numbers[start:])
@@ -64,7 +65,7 @@ class ChangeSearch:
                 for read in list(self._archive.read_ahead(batch_numbers)):
                     self._add(read, batch)
                 yield batch
-            yield Batch(self._pop_after(-1))
+            yield Batch(self._pop_after(-1))  # all remaining changes of the run
             numbers = numbers[:start]
 
     def _select(self, run: Sequence[int]) -> range:
@@ -73,8 +74,9 @@ class ChangeSearch:
         if self._since_us is not None:
             since_us = self._since_us - CLOCK_SKEW_US_MAX
             reached = self._index.first(lambda header: header.time_us >= since_us, run)
-            # A segment also has the changes that were made while it was cut. The search skips
-            # damaged segments, so the range starts at an undamaged one.
+            # A segment also has changes from just after its `time_us`, so the range starts one
+            # segment earlier. `first` skips damaged segments, so the range starts at an undamaged
+            # one.
             earlier = [n for n in reversed(run) if reached is None or n < reached.number]
             before = self._archive.first_readable(earlier)
             first = before.header.number if before else first
@@ -122,7 +124,7 @@ class ChangeSearch:
             return ""
         before = self._archive.first_readable([header.number - 1])
         if before is None:
-            return ""
+            return ""  # `_add` reports a damaged segment
         if self._until_us is not None and self._until_us <= before.header.time_us:
             return ""
         return f"{location} lacks changes between {time_text(before.header.time_us)} and {since}"
@@ -171,7 +173,8 @@ class _UserNames:
             other = self._archive.segment(number).header
             return (other.catalog_digest, other.base) == (header.catalog_digest, header.base)
 
-        # A segment stores the catalog only if that or the base differs from its predecessor's.
+        # A segment stores the catalog only if the catalog or the base has changed, so find the
+        # first segment that has the same ones as `header`.
         numbers = range(header.base.first_segment, header.number + 1)
         with suppress(Damaged):
             position = bisect_left(numbers, True, key=has_same_catalog)

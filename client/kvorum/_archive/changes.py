@@ -21,9 +21,10 @@ CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
 """
 
 # A *late* change was applied after the restored time. Late changes are kept or dropped by *unit*: a
-# whole transaction, or else one revision. The three SELECTs keep (count) a unit if:
+# whole transaction, or else one revision. The three SELECTs collect a unit in `counted`, which
+# keeps it, if:
 # 1. another part of it is not late, because a transaction must not be split;
-# 2. it was prepared in all partitions by that time, because it may have been acknowledged; or
+# 2. it was prepared in all partitions by the restored time, so it may have been acknowledged; or
 # 3. a counted unit writes the same key afterwards, because that write may depend on it.
 DROP_LATE = """
 WITH RECURSIVE counted (unit) AS (

@@ -4,9 +4,9 @@ There are three references: the archiver's wall clock, its monotonic clock, and 
 time. The *origin* of a log time is the leader's clock minus the log time. The log time pauses while
 a partition has no leader, so its origin may increase. It decreases only if a clock is set back.
 
-The functions compare the last stored segment, `last`, with a new `cut`. `earlier` is the cut of
-`last` if this process has made it, or else its first cut since `last`, or None. Monotonic times are
-not stored, so only `earlier` provides one.
+The functions compare the last stored segment, `last`, with a new `cut`. Monotonic times are not
+stored, so they also accept an `earlier` cut of this process. That is the cut of `last` if this
+process has written `last`. Otherwise it is the process's first cut since `last`, or None.
 """
 
 from collections.abc import Sequence
@@ -32,6 +32,7 @@ def tolerance_us(last: SegmentHeader, cut: Cut) -> float:
 
 def elapsed_us(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> int:
     """Return a lower bound of the time between the segment `last` and `cut`."""
+    # In a new archive, `last` has no groups.
     pairs = zip(last.groups, cut.groups, strict=False)
     durations = [(now.log_time - before.log_time) * 1000 for before, now in pairs]
     if earlier is not None:
@@ -72,12 +73,13 @@ def was_clock_set_back(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bo
 
 
 def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
-    """Return whether there is another sign than `was_clock_set_back` that a clock was set."""
+    """Return whether a clock was set, by the signs that `was_clock_set_back` does not check."""
     if abs(cut.clock_offset_us - last.clock_offset_us) > OFFSET_TOLERANCE_US:
         return True
     if earlier is None:
-        # A restarted archiver has no monotonic reference. If the clock had been set back and has
-        # now passed its old value faster than the log time, it may have been corrected.
+        # A restarted archiver has no monotonic reference. A clock that was set back may have been
+        # corrected if it has now passed the end of the previous run, and has advanced more than the
+        # log time.
         uncounted_us = cut.time_us - last.time_us - elapsed_us(last, cut, None)
         has_passed = last.time_us < last.previous_run_end_us <= cut.time_us
         return has_passed and uncounted_us > tolerance_us(last, cut)
@@ -86,7 +88,9 @@ def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
 
 
 def _step_us(cut: Cut, earlier: Cut | None) -> int:
-    """Return by how much the monotonic clock proves that the leaders' clocks were set, or 0."""
+    """Return by how much the leaders' clocks were set since `earlier`, according to the monotonic
+    clock. Return 0 within the tolerance.
+    """
     if earlier is None:
         return 0
     duration_us = cut.monotonic_us - earlier.monotonic_us
@@ -97,10 +101,11 @@ def _step_us(cut: Cut, earlier: Cut | None) -> int:
 
 
 def interrupted_groups(last: SegmentHeader, ends: Sequence[SegmentGroup], cut: Cut) -> set[int]:
-    """Return the partitions whose log time fits a return to a disk snapshot since `last`.
+    """Return the partitions that may have returned to a disk snapshot since `last`.
 
     A snapshot that lacks a partition's last archived change is older than that change. It therefore
-    sets the log time back by at least the time for which the partition has been idle.
+    sets the log time back by at least the time for which the partition has been idle. `ends` is the
+    result of `Tail.ends`.
     """
     groups = set()
     for group, (before, end, now) in enumerate(zip(last.groups, ends, cut.groups, strict=True), 1):

@@ -55,6 +55,7 @@ from kvorum_proto.threads import in_daemon_thread
 FINISH_SECONDS = 8
 """Docker sends SIGKILL ten seconds after SIGTERM."""
 UPKEEP_SECONDS = 600
+"""The longest pause between maintenance runs, and between attempts to save a base."""
 RETRY_SECONDS = 1.0
 
 
@@ -71,7 +72,7 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class _Draft:
-    """The `header` of the segment from `tail` to `cut`, and the `new` base that it was offered."""
+    """The `header` of the segment from `tail` to `cut`, and the `new` base that it may name."""
 
     header: SegmentHeader
     tail: Tail
@@ -118,20 +119,26 @@ class Archiver:
         self._tail = tail
         self._options = options
         self._new: NewBase | None = None
+        """The base that the next segments should name."""
         self._oldest = 0
         """The `oldest_segment` to record in the next segment, or 0 to keep the current one."""
         self._saving = asyncio.Lock()
+        """Held while a base is saved."""
         self._state = ""
+        """The last state that `_enter` has reported, such as "following" or "retrying"."""
         self._state_text = ""
         self._backoff = _BaseBackoff(options.interval_seconds)
         self._is_tail_suspect = False
         """Whether the next step must list the archive, instead of checking only its end."""
         self._is_chain_verified = False
         self._damage_by_base: dict[str, str] = {}
+        """The damage that was found in a chain, by the file name of the chain's base."""
         self._earlier_cut: Cut | None = None
-        """The `earlier` of the module `clocks`."""
+        """The argument `earlier` of the functions in `clocks`."""
         self._idle: _Draft | None = None
-        """The last idle step since the tail. It is stored only if a gap follows."""
+        """The last step since the tail that needed no segment. It is stored only if a gap
+        follows.
+        """
         self._unconfirmed: _Draft | None = None
         """An upload that may have succeeded although it was not acknowledged."""
         self._keep_us = DEFAULT_KEEP_US
@@ -148,12 +155,12 @@ class Archiver:
         except StoreFull:
             await archiver._free_space()
             await in_daemon_thread(lambda: check_store(store))
-        if archiver._tail.number == 1:
+        if archiver._tail.number == 1:  # no segment exists yet
             await archiver._check_new_archive()
         return archiver
 
     async def _check_new_archive(self) -> None:
-        """Report damage if the cluster has been archived to this empty location before."""
+        """Report damage if the location is empty although the cluster has a report of it."""
         if not await self._reporter.is_known():
             return
         # The report may be from an archiver that has just started the archive, or from before
@@ -215,13 +222,14 @@ class Archiver:
 
     async def step(self) -> None:
         """Archive the changes up to now, unless another archiver is doing so."""
-        if await self._refresh_tail() and not self._tail.problem:
+        has_other_archiver = await self._refresh_tail()
+        if has_other_archiver and not self._tail.problem:
             return self._enter("standby", "another follower is writing the archive; standing by")
         await self._check_chain()
         try:
             await self._append()
         except StoreFull:
-            if self._state != "retrying":
+            if self._state != "retrying":  # once per outage, not for each retry
                 await self._free_space()
             raise
         except Compacted:
@@ -277,7 +285,10 @@ class Archiver:
             self._tail = self._tail.damaged(known_damage)
 
     async def _catch_up_on_previous_base(self, last: SegmentHeader) -> None:
-        """Save the backlog if only the base of `last` is damaged, so that the gap omits it."""
+        """If only the base of `last` is damaged, save the changes since `last`.
+
+        The previous base can restore them, so the gap before the new base becomes shorter.
+        """
         archive = self._archive
         if base := await in_daemon_thread(lambda: archive.previous_base(last.base)):
             chain = SegmentHeader(number=last.number, base=base)
@@ -288,7 +299,10 @@ class Archiver:
                 await self._save_segment(cut, even_if_idle=True)
 
     async def _check_history(self, cut: Cut) -> None:
-        """Drop the new base, or give the tail a problem, if the cluster may lack its changes."""
+        """Check that the cluster still has the changes of the new base and of the tail.
+
+        Otherwise drop the new base, or give the tail a problem.
+        """
         if self._new and not await self._feed.continues(self._new.ends):
             self._new = None
         tail = self._tail
@@ -320,8 +334,8 @@ class Archiver:
                     f"partition {group} was interrupted and has compacted its last archived "
                     "change, which could hide a return to a disk snapshot"
                 )
-            # Release 0.5 left no digest of a change in the base. Another history has reused its
-            # revision only after `last`.
+            # Release 0.5 left no digest of a change in the base. If the change with this revision
+            # is later than `last`, another history has reused the revision.
             if not end.change_digest and change.time_us > last.time_us:
                 return lost
         return ""
@@ -331,6 +345,9 @@ class Archiver:
         cut = await self._feed.cut()  # first, so that an outage does not increase the backoff
         await self._check_history(cut)
         problem = self._tail.problem
+        # A gap follows, and would start at the last stored segment. The idle step proves that
+        # nothing changed for some time after that segment, so storing the step keeps that time
+        # restorable. A damaged chain could not restore it anyway.
         if problem and self._idle and not self._tail.is_damaged:
             # A gap follows, and would start at the last stored segment. The idle step proves that
             # nothing changed for some time after that, so storing it keeps that time restorable.
@@ -356,7 +373,10 @@ class Archiver:
             self._enter("following", f"saving the changes to {self._archive.location} {every}")
 
     async def _save_segment(self, cut: Cut, *, even_if_idle: bool = False) -> bool:
-        """Complete the archive up to `cut`. Return False if another archiver was first."""
+        """Complete the archive up to `cut`. Return False if another archiver was first.
+
+        Unless `even_if_idle` is set, a segment that `Tail.needs` rejects is only kept as `_idle`.
+        """
         await self._update_keep()
         header = self._tail.next_header(cut, self._new, self._oldest, self._earlier_cut)
         header.cluster_id = bytes.fromhex(self._archive.cluster)
@@ -381,6 +401,7 @@ class Archiver:
     async def _store(self, draft: _Draft, file: BinaryIO, checksum: bytes) -> bool:
         """Append the segment in `file`. Return False if the archive has another tail by now."""
         is_intact = partial(draft.tail.is_intact, self._archive)
+        # A segment that continues the tail is useless if the tail has been lost or replaced.
         if draft.header.previous and not await in_daemon_thread(is_intact):
             self._is_tail_suspect = True
             return False
@@ -401,8 +422,9 @@ class Archiver:
             self._new = None
         header = draft.header
         last_us = draft.tail.last.header.time_us
-        if 0 < last_us < header.since_us:
+        if 0 < last_us < header.since_us:  # `last_us` is 0 in a new archive
             self._reporter.add_gap(last_us, header.since_us)
+        # A gap without a problem of the tail can only come from a clock.
         if header.since_us != last_us and not draft.tail.problem:
             times = f"{time_text(last_us)} and {time_text(header.time_us)}"
             self._options.report("warning", f"a clock was set between the saves at {times}")
@@ -420,11 +442,12 @@ class Archiver:
             self._options.report("retention", f"{text}; --keep changes it")
 
     async def _write(self, draft: _Draft) -> bool:
-        """Store `draft`, or instead the idle step before it if `draft` has a gap."""
+        """Store `draft`. If it has a gap that follows an idle step, store that step instead."""
         header = draft.header
         is_behind = header.time_us - header.since_us > UPKEEP_SECONDS * 1e6
         if is_behind and self._state != "retrying":
             self._enter("catching_up", f"reading the changes since {time_text(header.since_us)}")
+        # Routine steps need no progress bar, and `_save_base` may be showing its own.
         is_quiet = self._state == "following" or self._saving.locked()
         bar = nullcontext(show_nothing) if is_quiet else self._options.progress("catching up")
         with scratch_errors(None), tempfile.TemporaryFile() as file, bar as show:
@@ -503,6 +526,7 @@ class Archiver:
                     await task()
                 except KvorumError as error:
                     self._options.report("warning", f"{error}; retrying later")
+            # With a very short retention, objects expire sooner than `UPKEEP_SECONDS`.
             await asyncio.sleep(min(UPKEEP_SECONDS, self._keep_us / 1e6 / 2))
 
     async def _renew_base_if_due(self) -> None:
@@ -511,7 +535,7 @@ class Archiver:
             await self.renew_base()
 
     async def renew_base(self) -> None:
-        """Save a base for the following segments, and compare it with the earlier ones."""
+        """Save a base for the following segments, and compare it with a replay of the archive."""
         new = await self._save_base()
         # The comparison replays the segments up to the base's revisions, so it must wait for them.
         while self._tail.problem or not new.precedes(self._tail.last.header):
@@ -540,7 +564,7 @@ class Archiver:
         await self._choose_oldest(numbers)
 
     async def _free_space(self) -> None:
-        """Delete expired objects before marking them, because the mark needs space too."""
+        """Delete expired objects before a segment marks them, because a segment needs space too."""
         if numbers := await in_daemon_thread(self._archive.numbers):
             await self._choose_oldest(numbers)
             await self._delete_before(self._oldest, numbers)

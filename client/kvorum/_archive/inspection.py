@@ -31,7 +31,7 @@ def inspect_archive(archive: Archive, show: Show) -> Report:
     expected = oldest
     previous: ArchiveSegment | None = None
     chain_start = oldest  # the first segment since which none was missing or damaged
-    # Bases are identified by their first segments.
+    # The last base that was seen, and the last intact one, each as its `first_segment`.
     seen_base = oldest - 1
     good_base = 0
     for number, read in zip(index.numbers, archive.read_ahead(index.numbers), strict=True):

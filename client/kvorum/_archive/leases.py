@@ -30,6 +30,7 @@ class Origin(enum.IntEnum):
     """A change up to the restored time. The last one counts."""
 
 
+# `part` is the number of a partition.
 # `leases` has the best description of each lease, `versions` the lease of each version of a key,
 # and `used` the leases of the restored keys, with their first key and their number of keys.
 SCHEMA = """
@@ -60,7 +61,8 @@ CREATE TABLE unknown AS SELECT part, id, key, keys FROM used LEFT JOIN leases US
 WHERE ttl_ms IS NULL AND id < ?
 """
 
-# A keep-alive may have moved the deadline of a lease that started before the last keep-alive.
+# A keep-alive may have moved the deadline of a lease that started before the partition's last
+# keep-alive, which was at the log time `renewed_at`.
 FORGET_RENEWED = """
 UPDATE leases SET deadline = NULL
 WHERE part = :part AND deadline - ttl_ms <= :renewed_at AND NOT is_ending
@@ -73,7 +75,8 @@ CREATE TABLE granted AS SELECT id, ttl_ms, owner FROM used JOIN leases USING (pa
 WHERE NOT is_private AND NOT is_ending AND id < ? GROUP BY id
 """
 
-# A partition without keys of the lease may describe an earlier lease with the same id.
+# Copy the granted leases to a partition. If the partition has no keys of such a lease, its own
+# description may be that of an earlier lease with the same id, and is replaced.
 SPREAD_GRANTED = """
 REPLACE INTO leases SELECT :part, id, ttl_ms, 0, 0, owner, NULL, 0 FROM granted
 WHERE id NOT IN (SELECT id FROM used JOIN leases USING (part, id) WHERE part = :part)
@@ -94,7 +97,7 @@ class Leases:
         rows = []
         for lease in leases:
             deadline = log_time + lease.remaining_ms if lease.remaining_ms else None
-            rows.append((group, *lease[:5], deadline, origin))
+            rows.append((group, *lease[:5], deadline, origin))  # all fields before `remaining_ms`
         self._db.executemany(DESCRIBE, rows)
 
     def describe_recorded(
@@ -102,7 +105,8 @@ class Leases:
     ) -> None:
         """Like `describe`, for the lease that a write has recorded."""
         deadline = record.deadline if record.private else None
-        row = group, lease, record.ttl_ms, False, record.private, record.owner, deadline, origin
+        is_ending = False
+        row = group, lease, record.ttl_ms, is_ending, record.private, record.owner, deadline, origin
         self._db.execute(DESCRIBE, row)
 
     def add_version(self, key: bytes, revision: int, lease: int) -> None:
@@ -119,8 +123,9 @@ class Leases:
         )
 
     def finish(self, ends: Sequence[SegmentGroup]) -> list[str]:
-        """Complete the leases after the last `use`, and return warnings about unknown ones. `ends`
-        are the partitions of the segment that covers the restored time.
+        """Complete the leases after the last `use`, and return warnings about uncertain TTLs.
+
+        `ends` are the partitions of the segment that covers the restored time.
         """
         self._spread_granted(range(1, len(ends) + 1))
         renewed = sum(self._forget_deadlines(group, end) for group, end in enumerate(ends, 1))
@@ -128,6 +133,7 @@ class Leases:
         dropped = 0
         self._db.execute(CREATE_UNKNOWN, (MANAGED_LEASE_MIN,))
         for group, lease, key, keys in self._db.execute("SELECT * FROM unknown"):
+            # Only a private lease can be guessed, and such a lease has one key.
             if keys == 1 and self._guess_ttl(group, lease, key):
                 guessed += 1
             else:
@@ -155,7 +161,7 @@ class Leases:
         if not end.HasField("ttl_renewed_at"):  # the segment does not record keep-alives
             self._db.execute("UPDATE leases SET deadline = NULL WHERE part = ?", (group,))
             return 0
-        if not end.ttl_renewed_at:
+        if not end.ttl_renewed_at:  # no keep-alive has renewed a TTL
             return 0
         values = {"part": group, "renewed_at": end.ttl_renewed_at}
         return self._db.execute(FORGET_RENEWED, values).rowcount
@@ -170,13 +176,15 @@ class Leases:
             db.execute("INSERT OR IGNORE INTO used SELECT ?, id, NULL, 0 FROM granted", (group,))
 
     def _guess_ttl(self, group: int, lease: int, key: bytes) -> bool:
+        """Give `lease` the TTL of the nearest version of `key`. Return whether there is one."""
         found = self._db.execute(
             NEAREST_TTL, {"part": group, "lease": lease, "key": key}
         ).fetchone()
         if found is None:
             return False
         ttl_ms, owner = found
-        self.describe(group, [BackupLease(lease, ttl_ms, False, True, owner)], Origin.LATER)
+        guessed = BackupLease(lease, ttl_ms, is_ending=False, is_private=True, owner=owner)
+        self.describe(group, [guessed], Origin.LATER)
         return True
 
     def encoded(self, group: int, log_time: int) -> Iterator[bytes]:
@@ -195,7 +203,14 @@ class Leases:
             query, (group,)
         ):
             if not ttl_ms:  # an unknown lease is restored as one that is ending
-                yield encode_lease(lease, 1, True, False, 0, full_ttl)
+                yield encode_lease(
+                    lease,
+                    ttl_ms=1,
+                    is_ending=True,
+                    is_private=False,
+                    owner=0,
+                    remaining_ms=full_ttl,
+                )
                 continue
             remaining_ms = full_ttl
             if deadline:

@@ -34,7 +34,9 @@ def is_archive(location: str) -> bool:
     """Return whether `location` names an archive, and not a backup file."""
     location, _ = _split_run(location)
     is_path = location not in ("", "-")
-    return bool(URL.match(location)) or (is_path and expand_home(location, str).is_dir())
+    if URL.match(location):
+        return True
+    return is_path and expand_home(location, str).is_dir()
 
 
 def _split_run(location: str) -> tuple[str, int | None]:
@@ -43,9 +45,9 @@ def _split_run(location: str) -> tuple[str, int | None]:
 
 
 def open_store(location: str, *, create: bool = False) -> tuple[Store, list[str]]:
-    """Return the store and its folders, or only the cluster's folder if `location` is one.
+    """Return the store and the names of its folders. With `create`, create a missing directory.
 
-    With `create`, create a missing directory.
+    If `location` is the folder of one cluster, return its parent store and only that folder.
     """
     if RUN.fullmatch(location):
         raise InvalidArchive("a run can only be read at a time; give --to, or omit /run-NUMBER")
@@ -107,6 +109,7 @@ class Index:
         self.archive = archive
         numbers = numbers or archive.numbers()
         newest = archive.first_readable(reversed(numbers))
+        # If no segment is readable, `segment` raises `Damaged` with the reason.
         self.newest = (newest or archive.segment(max(numbers, default=1))).header
         """The last undamaged segment."""
         self.numbers = numbers[bisect_left(numbers, self.newest.oldest_segment) :]
@@ -133,7 +136,7 @@ class Index:
             raise Damaged(f"{damage}, or restore an earlier state with --to {earlier}") from None
 
     def at(self, time_us: int, run: int | None = None) -> SegmentHeader:
-        """Return the segment that restores `time_us`, in the `run` that starts at that segment.
+        """Return the segment that restores `time_us`. `run` selects a run by its first segment.
 
         Raise `NotCovered`, `Damaged`, or `InvalidArchive` if a run must be chosen.
         """
@@ -159,7 +162,8 @@ class Index:
                 self._run_start_may_contain(time_us, last, following)
                 for (last, _), (following, _) in pairwise(runs)
             )
-        if len(covering) > 1 or may_recur or (run is None and self._may_be_expired(time_us, found)):
+        may_be_expired = run is None and self._may_be_expired(time_us, found)
+        if len(covering) > 1 or may_recur or may_be_expired:
             choices = " or ".join(
                 f"{self.archive.location}/run-{header.run_start}" for header in covering
             )
@@ -180,6 +184,7 @@ class Index:
         return runs[::-1]
 
     def _first_reaching(self, time_us: int, numbers: list[int]) -> SegmentHeader | None:
+        """Return the first segment that ends at or after `time_us` and has an unexpired base."""
         oldest = self.newest.oldest_segment
         return self.first(
             lambda header: header.time_us >= time_us and header.base.first_segment >= oldest,
@@ -189,7 +194,7 @@ class Index:
     def _gap_may_contain(self, time_us: int, following: SegmentHeader, *, is_later: bool) -> bool:
         """Return whether `time_us` may have occurred in the gap before the segment `following`.
 
-        `is_later` is whether that segment was saved after one that has the time.
+        `is_later` is whether `following` was saved after the segment that covers `time_us`.
         """
         if _gap_shows(following, time_us):
             return True
@@ -214,7 +219,7 @@ class Index:
         return is_damaged and last.time_us < time_us <= following.previous_run_end_us
 
     def _may_be_expired(self, time_us: int, found: SegmentHeader) -> bool:
-        """Return whether expired segments of an earlier run than `found` may have had `time_us`."""
+        """Return whether `time_us` may be in expired segments of a run before that of `found`."""
         newest = self.newest
         is_old = newest.oldest_segment > 1 and time_us < newest.time_us - newest.keep_us
         return is_old and time_us <= found.previous_run_end_us
@@ -225,6 +230,7 @@ class Index:
         if following is None:
             end_us = self.latest().time_us
             text += f": it ends at {time_text(end_us)}"
+            # An idle cluster gets a segment only every `IDLE_US`.
             if time_us - end_us <= IDLE_US:
                 text += ", which is the time to give if nothing has changed since"
             raise NotCovered(text)

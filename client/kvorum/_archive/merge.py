@@ -36,7 +36,9 @@ class _DamagedBase(Damaged):
 
 @dataclass(frozen=True, slots=True)
 class Merge:
-    """The state at `time_us`, which `target` covers. Temporary files go to `scratch`."""
+    """The state at `time_us`, which the segment `target` covers. `scratch` is a directory for
+    temporary files.
+    """
 
     archive: Archive
     target: SegmentHeader
@@ -60,8 +62,8 @@ class Merge:
                 file.truncate(file.seek(0))
 
     def _write(self, base: ArchiveBase, writer: BackupWriter, warn: Callable[[str], None]) -> None:
-        # At the end of the segment, the revisions up to `start` are known to precede the time, so
-        # they count even if a wrong clock has dated them later.
+        # If `time_us` is the end of the segment, the revisions up to `start` are known to precede
+        # it, so they are restored even if a wrong clock has dated them later.
         is_end = self.time_us == self.target.time_us
         bounds = [
             SegmentGroup(
@@ -97,7 +99,8 @@ class Merge:
     def _collect(self, base: ArchiveBase, changes: SelectedChanges) -> list[SegmentHeader]:
         """Fill `changes`, and return the last two headers with a catalog.
 
-        The first changes may be in the base already. Applying them again has no effect.
+        `_header` needs two, because it may ignore the users of the last one. The first changes may
+        be in the base already. Applying them again has no effect.
         """
         catalogs: list[SegmentHeader] = []
         done = 0
@@ -147,7 +150,10 @@ class Merge:
         return header
 
     def _position(self, saved: BackupGroup, log_times: dict[int, int]) -> BackupGroup:
-        """Move `saved` to `time_us`. The partitions had reached `log_times` by then."""
+        """Set the log time, index and revision of `saved` to those of the restored state.
+
+        The partitions had reached `log_times` by `time_us`.
+        """
         end = self.target.groups[saved.group - 1]
         # TTLs and delayed jobs depend on the log time, which stops while the cluster is down. The
         # base is not a lower bound, because it may have been saved after `time_us`.
@@ -196,7 +202,7 @@ def replayed_items(
         SegmentGroup(floor=revision, cut=revision, through=revision) for revision in revisions
     ]
     with scratch_errors(None), closing(SelectedChanges(bounds, 0, None)) as changes:
-        Merge(archive, last, last.time_us)._collect(last.base, changes)
+        Merge(archive, last, last.time_us)._collect(last.base, changes)  # fills `changes`
         with archive.base(last.base) as reader:
             for _, records in _groups(reader, changes, last.base, show_nothing):
                 yield from (item for _, _, item in records)
@@ -234,7 +240,7 @@ def _groups(
         assert isinstance(saved, BackupGroup), "the reader checks the order"
         old = records(group, saved.log_time, blocks)  # noqa: B031 - consumed in order
         merged = _overlay(old, changes.records(group))
-        yield saved, ((key, lease, item) for key, lease, item in merged if item)
+        yield saved, ((key, lease, item) for key, lease, item in merged if item)  # without deletes
 
 
 def _overlay(old: Iterator[Record], new: Iterator[Record]) -> Iterator[Record]:

@@ -28,7 +28,10 @@ def show_nothing(_activity: str, _done: int, _total: int | None) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ArchiveSegment:
-    """A verified segment. `size_bytes` includes its body, but `pages` does not."""
+    """A verified segment. A large one stores its changes in a separate object, the *body*.
+
+    `size_bytes` includes the body, but `pages` does not.
+    """
 
     header: SegmentHeader
     checksum: bytes
@@ -60,7 +63,7 @@ class Archive:
         """Store a base or a body, which expires with the segment `number`."""
         name = f"{folder}/{number:012}-{secrets.token_hex(8)}.{SUFFIXES[folder]}"
         added = ArchiveObject(name=name, checksum=checksum, size_bytes=file.tell())
-        # The name is unique, so it is taken only if the store's client has retried.
+        # The result is ignored. The name is unique, so it exists only if this upload was retried.
         self.store.create(f"{self.cluster}/{name}", file)
         return added
 
@@ -102,7 +105,7 @@ class Archive:
         return None
 
     def read_ahead(self, numbers: Iterable[int]) -> Iterator[Future[ArchiveSegment]]:
-        """Yield the segments in order, and read the following ones meanwhile."""
+        """Yield a future for each segment in order. Up to `READ_AHEAD` are read concurrently."""
         reads: deque[Future[ArchiveSegment]] = deque()
         with ThreadPoolExecutor(READ_AHEAD) as pool:
             for number in numbers:

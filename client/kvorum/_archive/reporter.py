@@ -24,7 +24,10 @@ def _encodable(text: str) -> str:
 
 
 class Reporter:
-    """Sends each finding once, so that a user can dismiss it. The catalog keeps it."""
+    """Sends each *finding* (damage or a gap) only once, so that a user can dismiss it.
+
+    The catalog stores the finding until then.
+    """
 
     def __init__(self, feed: ChangeFeed, location: str, interval_seconds: float) -> None:
         self._feed = feed
@@ -65,6 +68,6 @@ class Reporter:
         )
         report.MergeFromString(findings)
         await self._feed.record(report)
-        # The archiver's other task may have added a finding meanwhile.
+        # The archiver's other task may have added a finding during the request.
         if self._findings.SerializeToString() == findings:
             self._findings.Clear()

@@ -34,7 +34,10 @@ VARIABLES = (
     ("AWS_(DEFAULT_)?REGION", r"[\w.-]*", "a name such as us-east-1"),
     ("AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN)", "[^\0-\x1f]*", "free of line breaks"),
 )
-"""The patterns of names and of their valid values. obstore panics on other values."""
+"""The pattern of a variable's name, that of its valid values, and their description.
+
+obstore panics on other values.
+"""
 
 
 class S3Store:
@@ -101,6 +104,7 @@ class S3Store:
                     self._request(lambda s3: s3.get_range(name, start=start, end=end))
                 )
 
+        # The buffer size must be positive, even for an empty object.
         return io.BufferedReader(_Ranges(read, size), min(size + 1, PART_BYTES))
 
     def create(self, name: str, file: BinaryIO) -> bool:

@@ -42,7 +42,7 @@ class SegmentReader(BlockReader):
         super().__init__(file, name, preamble, None)
         if len(preamble) < PREAMBLE.size or not preamble.startswith(MAGIC):
             raise self._corrupt(0, "it is not a segment")
-        # The first digest covers the preamble, so corruption is not taken for a newer format.
+        # The first digest covers the preamble, so corruption cannot look like a newer format.
         _, _, payload = self._read_block()
         found = PREAMBLE.unpack(preamble)[1]
         if found > FORMAT:

@@ -82,9 +82,11 @@ class _PartitionTimes:
         self._origin_us = self._start.log_origin_us
         """The highest origin so far. See `clocks` for the term."""
         self._reading = last.time_us, self._start.log_time
+        """The latest reading: the clock in microseconds, and the log time."""
         self._period_start_us = last.time_us
         self._periods: list[Period] = []
         self.is_misdated = False
+        """Whether a change's time is out of order, or after the end of the segment."""
         self.was_set_back = False
 
     def add(self, change: HistoryEvent) -> None:
@@ -114,10 +116,12 @@ class _PartitionTimes:
         self._latest_us = max(self._latest_us, change.time_us)
 
     def _is_reading(self, change: HistoryEvent) -> bool:
-        # A change near a cut may be on its other side. Nodes of release 0.5 send the log time 0.
+        # A segment may include changes from before the previous cut or after the current one, which
+        # are not readings. Nodes of release 0.5 send the log time 0.
         if not 0 < change.log_time <= self._end.log_time:
             return False
-        # A disk snapshot sets the log time back, which increases the origin.
+        # A change with an earlier log time is a reading only after a return to a disk snapshot,
+        # which sets the log time back and so increases the origin.
         has_new_origin = _origin_us(change) > self._start.log_origin_us + self._tolerance_us
         return change.log_time > self._start.log_time or has_new_origin
 
@@ -129,15 +133,17 @@ class _PartitionTimes:
             self.was_set_back = True
 
     def _step_to(self, time_us: int, log_time: int) -> tuple[int, int] | None:
-        """If the clock may have been set since the previous reading, return the latest time that
-        it has shown before that, and the earliest time after it.
+        """Return None if the clock and the log time have advanced equally since the last reading.
+
+        Otherwise the clock may have been set. Return the latest time that it may have shown before
+        it was set, and the earliest time afterwards.
         """
         previous_us, previous_log_time = self._reading
         counted_us = (log_time - previous_log_time) * 1000
         if abs(time_us - previous_us - counted_us) <= self._tolerance_us:
             return None
         # The clock may have been set at any moment between the readings, so it may have run for
-        # the whole duration either before or after that.
+        # the whole duration either before or after it was set.
         duration_us = max(0, counted_us + self._paused_us)
         return previous_us + duration_us, time_us - duration_us
 

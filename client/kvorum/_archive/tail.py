@@ -124,7 +124,7 @@ class Tail:
         last = self.last.header
         header = SegmentHeader(number=self.number, groups=cut.groups)
         self._set_times(header, cut, earlier)
-        SegmentTimes(last, header, cut, earlier).update_header()
+        SegmentTimes(last, header, cut, earlier).update_header()  # describes a gap, if any
         self._set_revisions(header, new)
         self._set_base(header, new)
         header.catalog_digest = checksum_of(cut.catalog)
@@ -179,7 +179,8 @@ class Tail:
     def _set_base(self, header: SegmentHeader, new: NewBase | None) -> None:
         last = self.last.header
         # A restore cannot remove writes from a base, so they must precede the segment's times.
-        # After a problem they do, because the segment restores only its cut, which is later.
+        # After a problem, they always do: the segment then restores only its cut, which follows the
+        # base.
         if new and self.accepts(new) and (self.problem or new.precedes(last)):
             header.base.CopyFrom(new.base)
         else:

@@ -83,12 +83,15 @@ def _digest(parts: Iterable[bytes]) -> bytes:
 
 
 def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = None) -> int:
-    """Return the first segment that the last `keep_us` need, after verifying its base."""
+    """Return the first segment that is needed to restore the last `keep_us` microseconds.
+
+    Before earlier segments may expire, verify the base that replaces them.
+    """
     index = Index(archive, numbers)
     # With wall clocks, one wrong time could expire the whole archive, or nothing for years.
     cutoff_us = steady_time_us(index.newest) - keep_us
     kept = index.first(lambda header: steady_time_us(header) >= cutoff_us, index.numbers)
-    if kept and (kept.since_us == kept.time_us or not archive.first_readable([kept.number - 1])):
+    if kept and _may_follow_gap(archive, kept):
         # The state before a gap may be the last one that precedes a mistake in that gap.
         before = archive.first_readable(n for n in reversed(index.numbers) if n < kept.number)
         kept = before.header if before else None
@@ -96,3 +99,7 @@ def oldest_needed(archive: Archive, keep_us: int, numbers: list[int] | None = No
         return index.newest.oldest_segment
     archive.verify_chain(kept)  # if it is damaged, a restore needs the earlier base
     return kept.base.first_segment
+
+
+def _may_follow_gap(archive: Archive, header: SegmentHeader) -> bool:
+    return header.since_us == header.time_us or not archive.first_readable([header.number - 1])

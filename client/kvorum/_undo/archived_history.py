@@ -36,7 +36,7 @@ class ArchivedSelection:
     author: str | None
 
     async def changes(self, limit: int = 0) -> AsyncIterator[Change]:
-        """Yield up to `limit` changes, newest first. Warn about those that the archive lacks."""
+        """Yield up to `limit` changes (0 for all), newest first. Warn about missing periods."""
         from kvorum._archive.change_search import ChangeSearch
         from kvorum._archive.lookup import Index, is_archive, only_archive
 
@@ -70,7 +70,10 @@ class ArchivedSelection:
                         return
 
     def _uncovered(self, index: "Index", name: bytes) -> Iterator[str]:
-        """Yield warnings for bounds outside the archive. The search reports an early time."""
+        """Yield warnings for bounds outside the archive.
+
+        A time before the start of the archive is omitted, because `ChangeSearch` reports it.
+        """
         from kvorum._archive.lookup import time_text
 
         location = index.archive.location

@@ -79,7 +79,7 @@ class ChangedKeys:
         return counts
 
     async def item(self, written: Written, revision: int) -> Item | None:
-        """Return the item at `written.before` or `written.after`."""
+        """Return the item at `revision`, which is `written.before` or `written.after`."""
         if not revision:
             return None
         return await get_at(self.timeline, written.key, written.group, revision)
@@ -93,6 +93,7 @@ class ChangedKeys:
         selection = RevertSelection(
             None, None, everything=True, match=None, exclude=None, only=None
         )
+        # The target is the last microsecond before the change. An undated change has the time 0.
         plan = Revert(caller, from_microseconds(max(0, self.first.time_us - 1)))
         starts: dict[int, int] = {}
         for written in self.keys:

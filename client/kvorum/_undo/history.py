@@ -21,7 +21,7 @@ BULK_KEYS_MIN = 10
 BULK_GAP_US_MAX = 500_000
 """A longer pause ends a bulk change."""
 BULK_CHANGES_MAX = 100_000
-"""A bulk change ends this many changes later, so that a steady load does not extend it forever."""
+"""The most changes that a bulk change spans, so that a steady load cannot extend it forever."""
 INCOMPLETE = (
     "is before the retained history, so older changes may be missing from the list; search an "
     "archive with --from-backup (Python: from_backup)"
@@ -142,21 +142,25 @@ class Selection:
     async def _lacks_start(self, group: int) -> bool:
         """Return whether compaction may have discarded changes from `since` on."""
         if isinstance(self.since, datetime):
+            # `since` is inclusive, so the history must reach the microsecond before it.
             return await self._starts_after(group, max(1, to_microseconds(self.since) - 1))
         if not self.since:
             return False
         return self.since <= await self.timeline.compacted_revision(group)
 
     async def _revision_at(self, group: int, moment: datetime) -> int:
-        """Return 0 if it is unknown. The history must stay readable if a clock was wrong."""
+        """Return the revision of `group` at `moment`, or 0 if it is unknown.
+
+        An error is suppressed, because the history must stay readable if a clock was wrong.
+        """
         with suppress(Compacted, FutureRevision, InvalidRequest):
             return (await replace(self.timeline, groups=(group,)).at(moment))[group]
         return 0
 
     async def _of_group(self, group: int, newest: int, limit: int) -> AsyncIterator[HistoryEvent]:
         """Yield the selected changes of `group` up to the revision `newest`, newest first."""
-        # A time narrows the range of revisions if it can be resolved. It may not be, so the time of
-        # each change is checked too.
+        # A time narrows the range of revisions if it can be converted to a revision. That can fail,
+        # so the time of each change is checked too.
         since = self.since or 1
         until = self.until
         first_us = None
@@ -224,14 +228,16 @@ def signature_of(group: int, write: list[HistoryEvent]) -> str:
         return first.author.transaction.hex()
     if first.author.range_delete:
         return f"range.{first.author.user}.{first.author.range_delete:x}"
-    # Without an id, the steps of a range delete stay apart. A change that is listed as two can be
-    # undone in two steps, but the undo of two joined changes would restore unrelated keys.
+    # A large range delete is applied in several revisions. If they lack the id `range_delete`, they
+    # are not joined. A change that is listed as two can be undone in two steps, but the undo of two
+    # joined changes would restore unrelated keys.
     is_range_step = kind == "delete" and len(write) > 1 and not first.author.expired
     if kind == "change" or is_range_step or not first.time_us:
         return f"{group}.{first.item.mod_revision}"
-    # Without auth, only the top-level directory distinguishes concurrent writers.
+    # Without auth, only the top-level directory distinguishes concurrent writers. A leading slash
+    # does not end it, and a key without a slash in its first 64 bytes has none.
     directory = first.item.key[: first.item.key.find(b"/", 1, 64) + 1]
-    if first.author.expired:
+    if first.author.expired:  # expiries have no writer
         directory = b""
     return f"{kind}.{first.author.user}.{first.author.expired:d}.{directory.hex()}"
 
@@ -250,7 +256,7 @@ class Bulk:
     prefix: bytes
     first: HistoryEvent
     position: int
-    """The number of changes that are later than its newest one."""
+    """The number of changes that precede the bulk in the list, which is newest first."""
     keys: set[bytes] = field(default_factory=set)
     spans: dict[int, Span] = field(default_factory=dict)
     """The revisions in each group. They may include the writes of other signatures."""
@@ -283,7 +289,7 @@ class _BulkCollector:
 
     def __init__(self) -> None:
         self._pending: deque[tuple[HistoryEvent, Bulk, bool]] = deque()
-        """The changes that wait for output, each with its bulk and whether it is its newest."""
+        """The changes that await output: (change, its bulk, whether it is the bulk's newest)."""
         self._growing: dict[str, Bulk] = {}
         """The bulk that the next write of each signature may join."""
         self._listed_at: dict[bytes, int] = {}

@@ -188,7 +188,8 @@ async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: f
             if event.revision > revision:
                 return
             events.append(event)
-        # A node sends a progress notification when a new watch has caught up.
+        # `reached` is the first revision that may still have events. A node sends a progress
+        # notification when a new watch has caught up.
         (reached,) = watch.places.values()
         if reached > revision:
             return

@@ -86,7 +86,7 @@ class RevertStep(NamedTuple):
         action: `"restore"` for a key that was deleted, `"change"` for one whose value differs or
             that got a lease, `"delete"` for one that did not exist, or `"skip"` for one that had a
             lease or is new and has one. With `with_ttl`, a key that had a TTL and would still exist
-            is not skipped, and a permanent value of one that would have expired is deleted.
+            is not skipped. If it would have expired but is now permanent, it is deleted.
         key: The key.
         value: The value to write, or None.
     """
@@ -131,10 +131,13 @@ class Revert:
         self.conflicts: tuple[bytes, ...] = ()
         self.warnings: tuple[str, ...] = ()
         self._scope = caller.dispatcher.cluster_id, caller.name_prefix
+        """The cluster and the namespace in which the plan may be applied."""
         self._spool = Spool()
         self._batches: list[tuple[int, int]] = []
+        """The location in `_spool` of the rows of each transaction."""
         self._skips: list[tuple[int, int]] = []
         self._replaced: dict[bytes, tuple[int, int]] | None = None
+        """The location in `_spool` of each current value, or None without `diff`."""
 
     def __repr__(self) -> str:
         return (
@@ -243,8 +246,8 @@ async def differences(
 ) -> AsyncIterator[Difference]:
     """Yield the selected rows that turn `current` into `wanted`. Both are in key order.
 
-    A wanted key with a lease is skipped, unless `ttls` has its deadline. If that has passed, a
-    permanent value of the key is deleted.
+    A new key with a lease is skipped. So is a wanted key with a lease, unless `ttls` has its
+    deadline. If that deadline has passed and the key is now permanent, the key is deleted.
     """
     old = await anext(wanted, None)
     new = await anext(current, None)
@@ -252,12 +255,13 @@ async def differences(
     while old or new:
         for observed in filter(None, (old, new)):
             selection.observe(observed.key)
-        # `item` is the version that the row restores or deletes. Its lease decides about a skip.
-        if old and (not new or old.key < new.key):
+        # `item` is the version that the row restores or deletes. If it has a lease, the row may be
+        # skipped.
+        if old and (not new or old.key < new.key):  # the key exists only in `wanted`
             row = Difference("restore", old.key, old.value, None)
             item = old
             old = await anext(wanted, None)
-        elif new and (not old or new.key < old.key):
+        elif new and (not old or new.key < old.key):  # the key exists only in `current`
             row = Difference("delete", new.key, None, new)
             item = new
             new = await anext(current, None)
@@ -304,13 +308,14 @@ class BackupState:
         self.source: str | None = None
         self.source_warnings: list[str] = []
         self._header = header
-        # The keys of a partition that `--without` has omitted must not be deleted. If the header
-        # does not list such partitions, any empty one may be omitted, which causes a warning.
+        # The keys of a partition that `--without` has omitted must not be deleted. An older header
+        # does not list the omitted partitions. Any empty partition is then doubtful: its keys are
+        # deleted, with a warning.
         self._is_marked = header.HasField("omitted")
         self._doubtful = set(header.omitted.groups) if self._is_marked else empty_groups
         self._items = items
         self._keys = Counter[int]()
-        """The current keys of each doubtful partition."""
+        """For each doubtful partition, the number of current keys that the backup lacks."""
 
     async def differences(
         self, current: AsyncIterator[Item], selection: RevertSelection, namespace: bytes
@@ -394,7 +399,7 @@ async def read_backup(file: BinaryIO, selection: RevertSelection, namespace: byt
     try:
         selector = BackupSelector(file, selection, namespace)
         for _ in selector.read():
-            await asyncio.sleep(0)
+            await asyncio.sleep(0)  # reading blocks the event loop
     except BackupError as error:
         raise InvalidRequest(str(error)) from None
     return selector.state()

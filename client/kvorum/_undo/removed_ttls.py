@@ -15,6 +15,7 @@ from kvorum._types import Duration, Item
 from kvorum_proto.command_pb2 import HistoryQuery, Query
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 
+# The reasons for skipping a key, as they appear in warnings.
 NEW = "did not exist before and will expire"
 REPLACED = "would have expired but got a new TTL or lease"
 KEPT = "changed but kept the same TTL or lease"
@@ -59,7 +60,7 @@ class Removal(NamedTuple):
     revision: int = 0
     lease: int = 0
     deadline: int = 0
-    """When the key would have expired, or 0 if that has passed."""
+    """The log time at which the key would have expired, or 0 if too little time remains."""
     shorter_lease: int = 0
     """The lease that the key got instead, if that ends before `deadline`."""
 
@@ -67,8 +68,8 @@ class Removal(NamedTuple):
 class RemovedTtls:
     """The TTLs that the keys of `timeline` lost after the revision `after` of their group.
 
-    The history records this only for private leases, so locks and the keys of granted leases have
-    no deadline here.
+    The history records removed TTLs only for private leases, so locks and the keys of granted
+    leases have no deadline here.
     """
 
     def __init__(self, timeline: Timeline, after: Mapping[int, int]) -> None:
@@ -81,7 +82,8 @@ class RemovedTtls:
     async def deadline_of(self, old: Item | None, new: Item | None) -> int:
         """Return the deadline with which to revert the current `new` to the earlier `old`.
 
-        Return 0 if the key must be skipped. `old` has a lease, or is None if `new` has one.
+        Return 0 if the key must be skipped. Either `old` has a lease, or `old` is None and `new`
+        has a lease.
         """
         if old is None:
             assert new is not None, "the key exists in one of the states"
@@ -118,6 +120,7 @@ class RemovedTtls:
             yield f"skipping {keys} that {reason}, such as {repr(key[:60])[1:]}"
 
     def _skip(self, key: bytes, reason: str) -> int:
+        """Count `key` for the warnings, and return the deadline 0."""
         count, first = self._skips.get(reason, (0, key))
         self._skips[reason] = count + 1, first
         return 0
@@ -130,7 +133,8 @@ class RemovedTtls:
         removal = self._first_removals.get(item.key, Removal())
         if not 0 < removal.revision <= item.mod_revision:
             return removal
-        # The key was written after `after`, for example while a bulk change was running.
+        # That removal precedes `item`, which was written after the revision in `_after`, for
+        # example during a bulk change. Search again from the revision of `item`.
         group = (await timeline.caller.table("revert", timeline.timeout)).group_of(item.key)
         single = replace(timeline, key=item.key, range_end=b"")
         return (await _first_removals(single, {group: item.mod_revision})).get(item.key, Removal())

@@ -155,7 +155,7 @@ class RevertMethods(KeyValue):
             plan.source = backup.source
             plan.warnings = tuple(backup.warnings())
         if dry_run:
-            await review(plan, timeline, selection, from_backup is not None)
+            await review(plan, timeline, selection, is_backup=from_backup is not None)
             return plan
         for warning in plan.warnings:
             warn_application(warning)
@@ -172,9 +172,10 @@ class RevertMethods(KeyValue):
     ) -> None:
         """Make the writes of a revert that was previewed with `dry_run`.
 
-        A key that was changed after the preview is never overwritten. If `plan.atomic` is true,
-        nothing is written then. Otherwise the other keys are written, in several transactions.
-        After any other error, it is safe to call this method again, or `revert` with `plan.time`.
+        A key that was changed after the preview is a conflict, and is never overwritten. If
+        `plan.atomic` is true and `skip_conflicts` is false, a conflict prevents all writes.
+        Otherwise the other keys are still written. After an error other than a conflict, it is safe
+        to call this method again, or to call `revert` with `plan.time`.
 
         Args:
             plan: The result of `revert`.
@@ -197,7 +198,7 @@ class RevertMethods(KeyValue):
             await kv.apply_revert(plan)
             assert (await kv.get("color")).value == b"red"
         """
-        await self._caller.table("revert", timeout)
+        await self._caller.table("revert", timeout)  # connects, so that the cluster id is known
         if plan._scope != (self._caller.dispatcher.cluster_id, self._caller.name_prefix):
             raise InvalidRequest("the revert was previewed in another cluster or namespace")
         conflicts: list[bytes] = []
@@ -218,7 +219,8 @@ class RevertMethods(KeyValue):
                 error.add_note(problem)
                 raise
             handled += len(rows)
-            if progress is not None and not (conflicts and is_atomic):
+            was_rejected = is_atomic and bool(conflicts)
+            if progress is not None and not was_rejected:
                 reported = progress(handled - len(conflicts))
                 if inspect.isawaitable(reported):
                     await reported
@@ -229,7 +231,10 @@ class RevertMethods(KeyValue):
     async def _write_batch(
         self, rows: list[Row], is_atomic: bool, timeout: Duration | None
     ) -> list[bytes]:
-        """Write `rows` in one transaction, and return the keys that have changed instead."""
+        """Write `rows` in one transaction, and return the keys that have changed since the preview.
+
+        If there are such keys, write nothing if `is_atomic`, and otherwise write the other rows.
+        """
         conflicts: list[bytes] = []
         while rows and not (conflicts and is_atomic):
             ttls = await self._remaining_ttls(rows, timeout)
@@ -247,12 +252,13 @@ class RevertMethods(KeyValue):
                     item = items[row.key]
                     if (item.mod_revision if item else 0) == row.revision:
                         unchanged.append(row)
-                    elif _is_reverted(row, item):  # by an interrupted attempt
+                    elif _is_reverted(row, item):  # written by an interrupted attempt
                         reverted.append(row.key)
                     else:
                         conflicts.append(row.key)
             if is_atomic and unchanged and not conflicts:
-                # An atomic attempt writes all keys, so another transaction wrote these.
+                # An atomic attempt writes all keys or none, but some keys are unchanged. Another
+                # transaction must therefore have written the `reverted` keys.
                 conflicts = reverted
             rows = unchanged
         return conflicts
@@ -294,7 +300,7 @@ def _without_expired(rows: list[Row], ttls: dict[bytes, float]) -> list[Row]:
     for row in rows:
         if not row.deadline or row.key in ttls:
             kept.append(row)
-        elif row.revision:
+        elif row.revision:  # otherwise the key is absent already
             kept.append(Row("delete", row.key, None, row.revision))
     return kept
 

@@ -20,9 +20,10 @@ from kvorum_proto.times import from_microseconds, to_microseconds
 REVIEWED_KEYS_MAX = 100_000
 """Bounds the memory and the duration of a preview."""
 OTHER_CHANGES_MAX = 10_000
-"""The search for authors passes this many unrelated changes, and then looks up single keys."""
+"""The search for authors reads this many unrelated changes, and then queries single keys."""
 LOOKUPS_MAX = 500
 BULK_GAP_US = 1_000_000
+"""A pause of this length ends a series of writes."""
 BULK_WRITES_MIN = 10
 
 
@@ -46,8 +47,10 @@ async def review(
     # The plan is complete, so a compaction only shortens the review.
     with suppress(Compacted):
         if actions:
+            # `_authors` may find only the first keys, and the preview lists deletes first.
             deletes_first = sorted(actions, key=lambda key: actions[key] != "delete")
             plan.authors = await _authors(timeline, deletes_first)
+        # The checks compare the target with the cluster's history, so they skip a backup.
         if moment and not is_backup:
             target = _Target(timeline, selection, plan.revision, to_microseconds(moment))
             if actions:
@@ -58,7 +61,10 @@ async def review(
 
 
 async def _authors(timeline: Timeline, keys: list[bytes]) -> dict[bytes, str]:
-    """Return the last authors of the recently changed `keys`, and of the first others."""
+    """Return the last author of each of `keys` that has changed recently.
+
+    If the cluster can look up single keys, add the authors of up to `LOOKUPS_MAX` further keys.
+    """
     missing = dict.fromkeys(keys)
     authors: dict[bytes, str] = {}
     # Before release 0.5, a node reads its whole history to find one key.
@@ -147,7 +153,7 @@ class _Target:
             changes_left -= len(changes)
         for burst in bursts.values():
             if burst.writes >= BULK_WRITES_MIN:
-                self.warnings.append(burst.warning(end_us, bool(self.revision)))
+                self.warnings.append(burst.warning(end_us, by_revision=bool(self.revision)))
 
 
 @dataclass(slots=True)
@@ -159,6 +165,7 @@ class _Burst:
     writes: int = 0
 
     def reaches(self, time_us: int) -> bool:
+        """Return whether a write at `time_us` would precede the burst without a pause."""
         return self.start_us - time_us < BULK_GAP_US
 
     def warning(self, searched_us: int, by_revision: bool) -> str:

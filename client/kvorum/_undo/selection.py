@@ -59,6 +59,7 @@ class RevertSelection:
         self.stem = b"" if everything else self.range[0]
 
     def observe(self, key: bytes) -> None:
+        """Remove the patterns that match `key` from `unmatched`."""
         if self.unmatched:
             self.unmatched = {
                 pattern: matches for pattern, matches in self.unmatched.items() if not matches(key)

@@ -30,8 +30,8 @@ async def present(timeline: Timeline) -> AsyncIterator[Item]:
     if len(timeline.groups) == 1:
         return _items(timeline, floor, {})
     timeline.require("a revert in several partitions")
-    # `now` waits for committed transactions. Those that the cut splits therefore have no write up
-    # to `floor`, and have been applied completely after the third call.
+    # `now` waits for committed transactions. A transaction that `cut` splits therefore has no write
+    # up to `floor`, and all its writes up to `ceiling`.
     cut = await timeline.now()
     ceiling = await timeline.now()
     return _items(timeline, cut, await _completion(timeline, floor, cut, ceiling, math.inf))
@@ -42,6 +42,7 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
     cut = await timeline.at(point)
     if isinstance(point, int) and not timeline.range_end:
         return _version(timeline, point)
+    # A single group applies its part of a transaction in one revision.
     if isinstance(point, int) or len(cut) == 1:
         return _items(timeline, cut, {})
     await timeline.now()  # waits for committed transactions
@@ -77,6 +78,7 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
 
 
 def _started_us(change: HistoryEvent) -> int:
+    """Return when the transaction of `change` started, or 0 if that time is wrong."""
     started_us = change.author.started_us or change.time_us
     # A transaction that started after its own write was dated by a wrong clock.
     return 0 if started_us > change.time_us + CLOCK_SKEW_US_MAX else started_us

@@ -14,7 +14,7 @@ from kvorum_proto.times import RelativeTime, from_microseconds, to_microseconds
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 LOOKBACK_US = 60_000_000
-"""How long before a target the start of a transaction or a bulk change is searched."""
+"""How far back from a target to search for the start of a transaction or a bulk change."""
 
 
 def point_of(to: int | Time | None, before: int | Time | None) -> int | datetime | None:
@@ -32,7 +32,7 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
     """Return the last point that does not include the change at `point`."""
     if isinstance(point, int):
         return point - 1
-    if isinstance(point, RelativeTime):  # An age names no particular change.
+    if isinstance(point, RelativeTime):  # an age such as '10m ago' names no particular change
         return point
     time_us = to_microseconds(point)
     if len(timeline.groups) > 1 and timeline.is_recorded:
@@ -54,7 +54,8 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
 async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
     """Fail if `point` looks like a Unix time and is not known to be a revision.
 
-    A restore skips revisions, and a key from the backup seems to exist at all of them.
+    A restore raises the revisions to such numbers. A key from the backup then seems to exist at
+    every skipped revision, so a mistaken time would be accepted.
     """
     if not isinstance(point, int) or point not in UNIX_TIMES or len(timeline.groups) > 1:
         return
@@ -68,7 +69,7 @@ async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
 
     message = f"revision {point} is not in the history{unix_time_hint(point)}"
     try:
-        await get(point)
+        await get(point)  # succeeds if the revision is in the history
     except FutureRevision:
         raise FutureRevision(message) from None
     except Compacted as error:
@@ -82,6 +83,7 @@ async def time_of(timeline: Timeline, revision: int) -> datetime | None:
     if not timeline.is_recorded:
         return None
     (group,) = timeline.groups
+    # The time 1 precedes the history, so the result has the oldest available time.
     bounds = await _resolve(timeline, group, 1)
     if not bounds.oldest_us or revision <= bounds.undated_revision:
         return None
@@ -128,5 +130,8 @@ def lower_bound(result: TimeResult) -> int:
 
 
 async def _resolve(timeline: Timeline, group: int, time_us: int) -> TimeResult:
-    """Unlike `Timeline.resolve`, accept wrong clocks: a revision is the remedy for them."""
+    """Resolve `time_us` in `group`. Unlike `Timeline.resolve`, accept wrong clocks.
+
+    A revert to a revision is the remedy for a wrong clock, so it must not fail because of one.
+    """
     return (await replace(timeline, groups=(group,)).query_time(time_us))[group]
