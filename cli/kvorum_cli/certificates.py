@@ -137,7 +137,7 @@ class IssuedCertificate:
 
 @dataclass(frozen=True, slots=True)
 class _Authority:
-    """A signing CA: its certificate, key and intermediate certificates."""
+    """A signing CA: its certificate, its key and the intermediate certificates (`links`)."""
 
     certificate: x509.Certificate
     key: SigningKey
@@ -293,6 +293,7 @@ def _make(
     )
     if names is not None:
         builder = builder.add_extension(names, critical=False)
+    # Ed25519 and Ed448 keys do not accept a hash algorithm.
     has_digest = isinstance(ca.key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)
     certificate = builder.sign(ca.key, hashes.SHA256() if has_digest else None)
     return _write(files, key, [certificate, *ca.links], force=force)
@@ -333,6 +334,7 @@ def _alternative_name(host: str) -> x509.GeneralName:
         name = bare.removesuffix(".").encode("idna").decode()
     except UnicodeError:  # a label is empty or longer than 63 characters
         name = ""
+    # A name that ends with a number is a mistyped IP address.
     if not _HOST_NAME.fullmatch(name) or name.rpartition(".")[2].isdigit():
         raise Stop(
             Exit.USAGE,
@@ -516,7 +518,8 @@ def _write(
                 staged_file(files.certificate, files.directory, _publish_readable) as certificate,
                 staged_file(files.key, files.directory, os.replace) as key_file,
             ):
-                # The key is published first, so the certificate must fit on the disk by then.
+                # The key is renamed first. Flush the certificate before that rename, so that a full
+                # disk cannot leave the new key with the old certificate.
                 certificate.write(public)
                 certificate.flush()
                 key_file.write(secret)

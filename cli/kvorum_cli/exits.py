@@ -1,7 +1,7 @@
 """Exit codes and their one-line error messages.
 
 Both are part of the interface; ``docs/reference/cli.md`` lists the codes. A command that fails
-raises :class:`Stop`. :func:`stop_for` is the only place that maps SDK errors to exit codes.
+raises :class:`Stop`. :func:`stop_for` converts the SDK errors that a command does not handle.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ def input_name(file: str | Path) -> str:
 
 def standard_output() -> BinaryIO:
     """Return standard output for data that must not be discarded. Raise Stop if it is closed."""
-    if sys.__stdout__ is None:
+    if sys.__stdout__ is None:  # `main` has replaced `sys.stdout` with the null device
         raise Stop(Exit.INPUT_OUTPUT, "standard output is closed; redirect it, or give a file name")
     return sys.stdout.buffer
 

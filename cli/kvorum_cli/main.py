@@ -136,7 +136,7 @@ def main() -> None:
     # Objects created by imports are never garbage, and scanning them slows down startup.
     gc.set_threshold(GARBAGE_AFTER_OBJECTS)
     code = run(sys.argv[1:])
-    gc.freeze()
+    gc.freeze()  # the collection at exit then skips all existing objects
     can_raise_signal = sys.platform != "win32" and signal.getsignal(signal.SIGINT) != signal.SIG_IGN
     if code == Exit.INTERRUPTED and can_raise_signal:
         # Die from SIGINT instead of exiting, so that an enclosing shell loop stops too.

@@ -2,8 +2,8 @@
 
 ``kvorum --output json get x`` and ``kvorum get x --output json`` are equivalent. Every command has
 the options of :func:`_global_options`, and each option replaces one field of the :class:`Settings`
-in the root context, so the last one wins. Commands read them with :func:`settings` and reach the
-cluster through :func:`call`.
+in the root context, so the last one wins. Commands read them with :func:`settings` and usually
+reach the cluster through :func:`call`.
 
 :class:`Command` and :class:`CommandGroup` extend click's Command and Group with a help section for
 the global options, examples, and suggestions for mistyped commands.
@@ -245,6 +245,8 @@ def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
     if user is None or variables.get(TOKEN_VARIABLE):
         return None, None, None
     file = variables.get(PASSWORD_FILE_VARIABLE) or None
+    # A certificate replaces the password of a user from the environment, but --user requests a
+    # password login.
     has_certificate = chosen.user is None and bool(tls_paths(chosen)["tls_certificate"])
     if file is None and (variables.get(PASSWORD_VARIABLE) or has_certificate):
         return user, None, None
@@ -471,7 +473,7 @@ class Size(Number):
     ) -> int:
         """Parse the size and check its bounds."""
         size = size_in_bytes(str(value))
-        if size is not None and size.denominator == 1:
+        if size is not None and size.denominator == 1:  # a whole number of bytes
             value = size.numerator
         return super().convert(value, parameter, context)
 
@@ -493,7 +495,8 @@ class LeaseId(Number):
     ) -> int:
         """Parse the id and check its bounds."""
         text = str(value).lower()
-        # etcdctl prints 16 digits. Those that also form a decimal number are read as decimal.
+        # etcdctl prints 16 hexadecimal digits. If such an id has no letter and no leading zero, it
+        # is read as decimal.
         is_hexadecimal = re.fullmatch(r"0x[0-9a-f]{1,16}|(?![1-9][0-9]*$)[0-9a-f]{16}", text)
         return super().convert(int(text, 16) if is_hexadecimal else value, parameter, context)
 
@@ -515,7 +518,8 @@ class Seconds(_FloatType):
             seconds = parse_seconds(str(value))
         except ValueError as error:
             self.fail(str(error), parameter, context)
-        if not (0 < seconds < math.inf or (self.zero and seconds == 0)):
+        is_allowed_zero = self.zero and seconds == 0
+        if not (0 < seconds < math.inf or is_allowed_zero):
             bound = "at least 0" if self.zero else "more than 0"
             self.fail(f"{seconds:g} must be {bound} seconds", parameter, context)
         if seconds > self.maximum:

@@ -102,7 +102,7 @@ def follow(archive: str, keep: float | None, interval: float) -> None:
 
         def cancel(_signal: int) -> None:
             nonlocal cancelled_at
-            # A second cancellation abandons the last save.
+            # A second cancellation abandons the last save, so a quickly repeated signal is ignored.
             if time.monotonic() - cancelled_at >= REPEAT_SECONDS:
                 cancelled_at = time.monotonic()
                 task.cancel()

@@ -2,7 +2,7 @@
 
 ``save`` streams a backup through the SDK into a temporary file, which is renamed once it is
 complete and synced. ``inspect`` verifies a file offline. ``restore`` runs ``kvorum-server restore``
-for each data directory and lays them out as ``kvorum up`` expects.
+for each data directory. Without ``--name``, it arranges them as ``kvorum up`` expects.
 
 Progress bars are shown only on a terminal.
 """
@@ -429,7 +429,7 @@ def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> Non
 
 @contextmanager
 def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, str]]:
-    """Yield `options`, with a stream if a subprocess cannot open the file, and no time."""
+    """Yield `options` and an empty time. Add a stream if a subprocess cannot open the file."""
     file = options.file
     if file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev"):
         yield options, ""
@@ -446,8 +446,10 @@ def _from_archive(
     point = None if to is None else Point().convert(to, None, None)
     if not is_local and isinstance(point, RelativeTime):
         raise click.UsageError("--to must be the same time on every machine, so not an age")
-    # A bump of the restored revision may stay below the tokens that were issued later.
-    if options.revision_min is None and (options.revision_bump or not is_local):
+    # Fencing tokens were issued after the restored time, and a bump of the restored revision may
+    # stay below them. Only a local restore without a bump has a safe default: the clock.
+    has_safe_default = is_local and not options.revision_bump
+    if options.revision_min is None and not has_safe_default:
         raise click.UsageError(
             "give the output of 'date +%s%6N' as --revision-min, the same on every machine, so "
             "that fencing tokens keep increasing"

@@ -22,6 +22,7 @@ from time import monotonic_ns
 Call = Callable[[], Awaitable[object]]
 
 VALUES = 64
+"""The number of distinct values that the puts write."""
 PATTERN_LENGTH = 4099
 """The period of the mix of gets and puts. It is prime, so that a key gets both operations."""
 FAILURE_PAUSE_SECONDS = 0.02

@@ -178,6 +178,7 @@ async def _watch(client: AsyncClient) -> None:
         async for views in _rounds(client, chosen):
             _show(chosen, views)
             sys.stdout.flush()
+    # `_rounds` never ends, so only a terminal gets here.
     with Live(console=target, auto_refresh=False) as live:
         async for views in _rounds(client, chosen):
             live.update(Group(*_parts(target, views)), refresh=True)
@@ -251,7 +252,7 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
         return dict.fromkeys(groups, revision)
 
     oldest = call(run)
-    if not (reclaim and settings().json):
+    if not (reclaim and settings().json):  # `_reclaim` prints one JSON object for both steps
         _print_compacted(oldest)
     if reclaim:
         _reclaim(oldest)
@@ -292,7 +293,7 @@ async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) ->
     for group in groups:
         oldest = await client.current_revision(group=group) - keep + 1
         if oldest > 0:
-            with contextlib.suppress(Compacted):
+            with contextlib.suppress(Compacted):  # the history is already that short
                 await client.compact(oldest, group=group)
                 compacted[group] = oldest
     return compacted

@@ -71,7 +71,7 @@ def elect(
         raise click.UsageError("the command is missing: kvorum elect NAME -- COMMAND")
     where = ClusterEndpoints(settings())
     candidate = whoami().encode() if value is None else os.fsencode(value)
-    retried_codes: set[int] = set()
+    retried_codes: set[int] = set()  # the exit codes after which --again campaigns again
 
     async def campaign_once(client: AsyncClient) -> int:
         if again and not retried_codes:

@@ -83,6 +83,7 @@ def _export_to_standard_output(
             call(lambda client: write(client, writer))
         except BaseException:
             try:
+                # A program that reads the export must notice that it is incomplete.
                 if not output.isatty():
                     writer.fail()
                     output.flush()
@@ -172,7 +173,7 @@ class Expiries:
                 return None
             # Each put with a TTL replaces the key's lease, so the key may still exist.
             current = await self._client.get(item.key, max_staleness=self._stale)
-            if current is None or current.lease == lease:
+            if current is None or current.lease == lease:  # deleted, or about to be
                 return None
             lease = current.lease
             if not lease:

@@ -86,7 +86,9 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
         return False
     ca, certificate, key = tls_paths(chosen).values()
     is_same_ca = os.path.realpath(os.path.expanduser(ca)) == os.path.realpath(own.ca)
-    if chosen.tls_certificate or chosen.tls_key or (certificate and is_same_ca):
+    is_given = chosen.tls_certificate or chosen.tls_key
+    is_inherited = certificate and is_same_ca
+    if is_given or is_inherited:
         return dataclasses.replace(own, certificate=certificate, key=key)
     return own
 

@@ -188,7 +188,7 @@ async def _check_limits(client: AsyncClient, spool: Spool) -> None:
     extremes = {(line, entry) for _, line, entry in spool.extremes.values()}
     for line, entry in sorted(extremes, key=itemgetter(0)):
         try:
-            # A node checks both branches of a txn, but without conditions this one never runs.
+            # A node validates both branches, but a txn without conditions never runs `otherwise`.
             await client.txn(otherwise=[Put(entry.key, entry.value, ttl=entry.ttl)])
         except InvalidRequest as error:
             raise InputError(
@@ -229,6 +229,7 @@ class Writer:
         """The id of the lease that was granted for each lease label of the file."""
         self.hint = UndoHint(spool.prefix, is_wider=True, writes_ttls="long ttl" in spool.extremes)
         self.has_started = False
+        """Whether the checks have passed, so that keys may have been written."""
         self.written = 0
         self.expired = 0
         """The number of keys that were skipped because their lease expired during the import."""

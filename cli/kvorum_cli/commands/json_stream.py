@@ -78,7 +78,7 @@ class JsonStream:
 
     def starts_with(self, pattern: re.Pattern[str]) -> bool:
         """Return whether the next few characters match `pattern`, without consuming them."""
-        self.peek()
+        self.peek()  # skips whitespace and fills the buffer
         return pattern.match(self._text, self._position) is not None
 
     def ended_with(self, text: str) -> bool:
@@ -107,14 +107,14 @@ class JsonStream:
             self.take(closing)
             return
         while True:
-            self.peek()
+            self.peek()  # moves `line` to the start of the element
             yield
             if self.take("," + closing) == closing:
                 return
 
     def value(self) -> object:
         """Consume and return the next complete JSON value."""
-        self.peek()
+        self.peek()  # the parser does not skip leading whitespace
         while True:
             try:
                 value, end = self._parse(self._text, self._position)

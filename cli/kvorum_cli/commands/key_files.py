@@ -85,6 +85,7 @@ class ExportWriter:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._held = ""
+        """The line of the last entry, which is written once it is known whether another follows."""
         self._ahead = ""
         """The start of the next line, which has already been written."""
         self.is_terminal = file.isatty()
@@ -95,6 +96,7 @@ class ExportWriter:
         """Append `entries`."""
         lines = []
         for entry in entries:
+            # The held line is now known not to be the last. Before the first entry, it is empty.
             lines.append(self._marked(FIRST_ENDING) if self.count == 1 else self._held)
             self._held = export_line(entry)
             self.count += 1
@@ -104,6 +106,7 @@ class ExportWriter:
 
     def finish(self) -> None:
         """Write the last line."""
+        # A single entry has no FIRST_ENDING, so it needs no LAST_ENDING to match.
         self._write(self._marked(LAST_ENDING) if self.count > 1 else self._held)
 
     def fail(self) -> None:
@@ -159,7 +162,8 @@ class EntryReader:
                 raise InputError(line, f"expected a JSON object, but found {first!r}; {_SOURCES}")
         if unfinished <= 0 or self._allow_partial:
             return
-        # An export that fails or is killed does not end like this, so a filter removed the line.
+        # An export that fails or is killed does not end with a complete entry. In a pipe, a filter
+        # such as grep must therefore have removed the last line.
         if self._is_pipe:
             self.warnings["the export lacks its last line; assuming that it was filtered"] = line
         else:
@@ -204,7 +208,8 @@ class EntryReader:
                     plain += 1
                 elif _looks_encoded(value):
                     encoded += 1
-            # A majority is enough, so that one typo does not turn a Consul file into text.
+            # A majority is enough, so that one value with a typo does not make a Consul file count
+            # as text.
             if self._format is None and encoded > plain:
                 raise InputError(
                     start,

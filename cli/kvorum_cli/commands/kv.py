@@ -216,6 +216,7 @@ def delete(
     try:
         deletion = call(lambda client: _delete_range(client, keys, holding, hint))
     except (Stop, KeyboardInterrupt) as error:
+        # After these errors, keys may have been deleted.
         if not isinstance(error, Stop) or error.code in (Exit.UNKNOWN_OUTCOME, Exit.INTERRUPTED):
             hint.show()
         raise
@@ -235,7 +236,7 @@ async def _delete_range(
 ) -> DeleteRangeResult:
     await hint.prepare(client)
     done = await delete_atomically(client, keys, holding)
-    if done is None:
+    if done is None:  # too many keys for an atomic delete
         hint.is_inexact = True
         return await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
     if done.revision and isinstance(hint.point, int):
@@ -426,7 +427,7 @@ def cas(
             "expected value or the new value, not both"
         )
     expected = read_value("--expect", expect, "--expect-file", expect_file)
-    if (expected is None) != expect_absent:
+    if (expected is None) != expect_absent:  # neither or both
         raise click.UsageError("give exactly one of --expect, --expect-file and --expect-absent")
     content = read_value("--set", value, "--set-file", set_file)
     if content is None:

@@ -137,7 +137,7 @@ async def _measure(plan: Plan, settings: Settings, progress: Progress | None) ->
     keys = [KEY_PREFIX + b"%08d" % number for number in range(plan.keys)]
     random.shuffle(keys)
     async with open_client(settings) as client:
-        await client.put(keys[0], b"")
+        await client.put(keys[0], b"")  # fails now if the cluster is unreachable
         try:
             if plan.operation != "put":
                 await _fill(plan, client, keys, progress)

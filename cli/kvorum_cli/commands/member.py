@@ -1,10 +1,11 @@
 """``kvorum member``: list and change the cluster membership.
 
 The operator declares the target membership, and the cluster converges to it in steps that each
-preserve a quorum. Each command prints the recorded change and then, unless ``--no-wait`` is given,
-shows a progress line until the groups have changed. Ctrl-C stops only the waiting.
+preserve a quorum. Each command prints the recorded change. With ``--wait``, it then shows a
+progress line until the groups have changed. That is the default, except for ``add`` and
+``replace``, whose node must first be started. Ctrl-C stops only the waiting.
 
-Unknown member names are rejected here, with a suggestion. All other errors come from the cluster.
+Unknown member names are rejected here, with a suggestion. Most other errors come from the cluster.
 """
 
 from __future__ import annotations
@@ -198,7 +199,7 @@ def promote(name: str, wait: bool) -> None:
     """Promote a learner to voter once it has caught up."""
 
     async def run(client: AsyncClient) -> None:
-        await _find(client, name)
+        await _find(client, name)  # rejects an unknown name
         await client.promote_member(name)
         _print_result({"promoted": name}, f"{name} will become a voter")
         if wait:
@@ -221,7 +222,7 @@ def remove(name: str, wait: bool) -> None:
     """
 
     async def run(client: AsyncClient) -> None:
-        await _find(client, name, expected=True)
+        await _find(client, name, expected=True)  # rejects an unknown name
         membership = await client.membership()
         is_expected = name in {node.name for node in membership.expected}
         is_member = name in {node.name for node in membership.members}
@@ -263,7 +264,7 @@ def drain(name: str, undo: bool, wait: bool) -> None:
     """
 
     async def run(client: AsyncClient) -> None:
-        await _find(client, name)
+        await _find(client, name)  # rejects an unknown name
         await client.drain_member(name, undo=undo)
         if undo:
             _print_result({"filled": name}, f"{name} may hold partitions again")
@@ -294,7 +295,7 @@ def transfer(name: str, group: int | None, wait: bool) -> None:
     """
 
     async def run(client: AsyncClient) -> list[int]:
-        await _find(client, name)
+        await _find(client, name)  # rejects an unknown name
         membership = await client.membership()
         voting = [layout.group for layout in membership.groups if name in layout.voters]
         if group is not None and group not in voting:
@@ -325,7 +326,7 @@ def move(name: str, address: str) -> None:
     _check_address(address)
 
     async def run(client: AsyncClient) -> None:
-        await _find(client, name)
+        await _find(client, name)  # rejects an unknown name
         await client.move_member(name, address)
 
     call(run, name)
@@ -336,7 +337,10 @@ def move(name: str, address: str) -> None:
 
 
 async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Member:
-    """Return the member called `name`. Raise Stop with the closest names if there is none."""
+    """Return the member called `name`. Raise Stop with the closest names if there is none.
+
+    With `expected`, also accept a node that has not joined yet.
+    """
     membership = await client.membership()
     present = {node.name: node for node in membership.members}
     if name in present:
@@ -383,7 +387,7 @@ def _print_result(fields: dict[str, object], line: str) -> None:
         write_json(fields)
     else:
         write_line(line)
-    sys.stdout.flush()  # the caller may need this output before the wait below can end
+    sys.stdout.flush()  # a script may need the start command before a wait can end
 
 
 def _print_start_command(

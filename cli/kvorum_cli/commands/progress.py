@@ -25,7 +25,9 @@ Show = Callable[[str, int, int | None], None]
 
 @contextlib.contextmanager
 def progress_bar(activity: str, *, hidden: bool = False, in_bytes: bool = True) -> Iterator[Show]:
-    """Show a progress bar on standard error if it is a terminal, unless `hidden` is set."""
+    """Show a progress bar on standard error, unless it is not a terminal, the output format is
+    JSON, or `hidden` is set.
+    """
     if hidden or not sys.stderr.isatty() or settings().json:
         yield lambda words, done_bytes, total_bytes: None
         return

@@ -113,6 +113,7 @@ def restore_here(
         # No partition sustains a million writes per second, so this exceeds every revision issued
         # after an earlier restore of the same file.
         now_us = time.time_ns() // 1000
+        # If the clock is behind the archive, add the default of --revision-bump instead.
         first = now_us if now_us > options.revision_above else options.revision_above + 10**9
         options = replace(options, revision_min=first)
     check_empty(data)
@@ -137,7 +138,9 @@ def restore_here(
         LocalCluster(data, manifest).record()
     except BaseException as error:
         if isinstance(error, Stop):
-            made.pop()  # a failed restore leaves nothing; another command may own this path
+            # A failed subprocess leaves no directory. If the path exists, another command created
+            # it.
+            made.pop()
         for directory in made:
             shutil.rmtree(directory, ignore_errors=True)
         if not existed:

@@ -88,7 +88,7 @@ def revert(
     must match the whole key. TIME is, for example, '10m ago', 'yesterday 17:00' or ISO 8601.
     """
     ranges = [key is not None, prefix is not None, everything].count(True)
-    if ranges > 1 or not (ranges or match):
+    if ranges > 1 or not (ranges or match):  # --match alone implies a prefix
         raise click.UsageError("give either KEY, --prefix or --everything")
     if "" in (key, prefix):
         raise click.UsageError("KEY or --prefix is empty; name the keys, or use --everything")
@@ -221,7 +221,7 @@ def _preview(plan: Revert, limit: int | None, diff: bool, write: Callable[[str],
         author = f"\t{escape(authors[step.key].encode())}" if step.key in authors else ""
         write(f"{step.action}\t{escape(step.key)}{author}")
         if diff and step.action != "skip":
-            for line in _diff(plan.replaced(step), step.value, bool(plan.expiring)):
+            for line in _diff(plan.replaced(step), step.value, restores_ttls=bool(plan.expiring)):
                 write(f"  {line}")
     if limit and plan.writes + plan.skipped > limit:
         write(f"and {plan.writes + plan.skipped - limit} more; --dry-run lists all")

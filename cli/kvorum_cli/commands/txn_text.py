@@ -53,7 +53,7 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 DEPTH_MAX: Final = 32
 LINES_MAX: Final = 100_000
 WORDS_MAX: Final = 20
-"""The rest of a line is ignored. Valid statements are shorter, so it still causes an error."""
+"""Further words of a line are ignored. Valid statements are shorter, so such a line still fails."""
 
 Warn = Callable[[int, str], object]
 """Receives the line number and the text of a warning."""
@@ -182,7 +182,7 @@ def parse(text: str, warn: Warn = lambda _line, _text: None) -> Txn:
         elif draft.heading == "when":
             draft.when.append(_condition(statement))
         elif keyword == "txn":
-            _branch(draft, statement)
+            _branch(draft, statement)  # rejects a txn before the first heading
             statement.words.pop(0)
             statement.end()
             if len(open_txns) == DEPTH_MAX:
@@ -239,7 +239,7 @@ def _words(number: int, line: str) -> Iterator[Word]:
 def _unescape(number: int, text: str) -> str:
     def replace(match: re.Match[str]) -> str:
         escape = match[1]
-        if len(escape) == 3:
+        if len(escape) == 3:  # xNN
             return bytes((int(escape[1:], 16),)).decode(errors="surrogateescape")
         if escape not in _ESCAPED:
             raise TxnSyntaxError(
@@ -374,7 +374,8 @@ def _delete(statement: Statement) -> Operation:
         return Delete(statement.take("the key").data)
     start, end, prefix = bounds
     # No key sorts before 0x01, because keys that start with a zero byte are reserved.
-    everything = prefix == b"" or (start in (b"", b"\x01") and end is None)
+    is_unbounded = start in (b"", b"\x01") and end is None
+    everything = prefix == b"" or is_unbounded
     if everything:
         statement.warn(
             statement.line,

@@ -29,6 +29,7 @@ class UndoHint:
     point: int | datetime | None = None
     """The revision or time to revert to, or None if it is unknown."""
     restores_ttls: bool = False
+    """Whether the cluster records removed TTLs, so that the revert can use ``--with-ttl``."""
 
     async def prepare(self, client: AsyncClient) -> None:
         """Record the state before the change."""

@@ -125,7 +125,8 @@ def _missing(cluster: LocalCluster, *, detach: bool) -> list[ManifestNode]:
         )
     running = cluster.processes()
     missing = [node for node in cluster.manifest.nodes if node.name not in running]
-    if running and not (detach and missing):
+    can_start_others = detach and missing
+    if running and not can_start_others:
         names = ", ".join(f"{name} (pid {min(pids)})" for name, pids in running.items())
         option = cluster.data_option
         rest = f"; 'kvorum up --detach{option}' starts the others" if missing else ""

@@ -140,7 +140,7 @@ def remove(name: str, keep_keys: bool) -> None:
     """
     count = call(lambda client: client.remove_user(name, keep_keys=keep_keys), name)
     _print_result(f"user {name} removed", {"removed": name, "expiring_keys": count})
-    if count != 0 and not settings().json:
+    if count != 0 and not settings().json:  # None means that the number is unknown
         keys = "any expiring keys" if count is None else counted(count, "expiring key")
         click.echo(f"{'keeping' if keep_keys else 'deleting'} {keys} of this user", err=True)
 
@@ -365,7 +365,8 @@ def keys_of(permission: Grant) -> str:
         return key
     if end == TO_THE_END:
         return "all" if permission.key == FIRST_KEY else f"{key} and all after it"
-    if end[:-1] == permission.key[:-1] and end[-1] == permission.key[-1] + 1:
+    is_prefix = end[:-1] == permission.key[:-1] and end[-1] == permission.key[-1] + 1
+    if is_prefix:
         return f"{key}..."
     return f"{key} to {escape(end)}"
 
@@ -490,7 +491,8 @@ def _configured_name(accounts: Accounts) -> str:
     The password is not verified.
     """
     name, password, file = login_of(settings())
-    if name is not None and (password or file or os.environ.get(PASSWORD_VARIABLE)):
+    has_password = password or file or os.environ.get(PASSWORD_VARIABLE)
+    if name is not None and has_password:
         return (
             name if any(user.name == name and user.has_password for user in accounts.users) else ""
         )

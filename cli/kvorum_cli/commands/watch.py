@@ -200,7 +200,7 @@ async def run_for(
     stdin_data = event_line(event, previous=previous).encode() if settings().json else event.value
     code = await command.run(stdin_data, variables)
     if code:
-        code = code if code > 0 else DIED_BY_SIGNAL - code
+        code = code if code > 0 else DIED_BY_SIGNAL - code  # -N stands for the signal N
         raise Stop(
             code,
             f"the --exec command failed with exit code {code} at revision {event.revision}, so the "
@@ -209,7 +209,7 @@ async def run_for(
 
 
 def variable(key: bytes) -> str:
-    """Decode `key` for an environment variable. Those cannot hold NUL, so such a key is escaped."""
+    """Decode `key` for an environment variable. Escape it if it has a NUL, which is not allowed."""
     return escape(key) if b"\x00" in key else os.fsdecode(key)
 
 

@@ -40,6 +40,7 @@ class EventCommand:
         self._process: subprocess.Popen[bytes] | None = None
         self._marker = ""
         self._received: list[int] = []
+        """The termination signals that arrived while a command was running."""
         self._is_cancelled = False
         self._stack = ExitStack()
 

@@ -163,8 +163,11 @@ class HeldCommand:
         self._terminal = Terminal()
         self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._is_stopping = False
+        """Whether a stop signal has arrived, so that the command's children are not awaited."""
         self._was_signalled = False
+        """Whether this process itself has received a stop signal."""
         self._has_children = False
+        """Whether any process has outlived the command."""
         path = find_program(command[0])
         self._marker = watchdog.new_marker()
         read_end, write_end = os.pipe()
@@ -208,6 +211,7 @@ class HeldCommand:
         with handling_signals(FORWARDED_SIGNALS, self._forward):
             self._allow(held.remaining)
             self._terminal.lend_if_interactive(self._group)
+            # The launcher starts the command when it has read the variables.
             with suppress(BrokenPipeError), self._variables:  # the launcher may have been killed
                 self._variables.write(json.dumps(dict(variables)).encode())
             loss_task = asyncio.create_task(self._until_lost(held))
@@ -228,12 +232,13 @@ class HeldCommand:
     def was_interrupted(self, code: int) -> bool:
         """Return whether the command ended with `code` because the user stopped this process."""
         # The terminal sends Ctrl-C to the command, not to this process.
-        is_from_keyboard = code - DIED_BY_SIGNAL in (signal.SIGINT, signal.SIGQUIT)
-        return self._was_signalled or (is_from_keyboard and os.isatty(0))
+        is_from_keyboard = code - DIED_BY_SIGNAL in (signal.SIGINT, signal.SIGQUIT) and os.isatty(0)
+        return self._was_signalled or is_from_keyboard
 
     def _forward(self, number: int) -> None:
-        # A running command may use SIGHUP to reload its configuration.
-        if number in STOP_SIGNALS or (number == signal.SIGHUP and self._ended.done()):
+        # A running command may use SIGHUP to reload its configuration, which is not a stop.
+        is_hangup = number == signal.SIGHUP and self._ended.done()
+        if number in STOP_SIGNALS or is_hangup:
             self._is_stopping = self._was_signalled = True
         # After the command's exit, nothing would resume its suspended children.
         if number != signal.SIGTSTP or not self._ended.done():
@@ -262,7 +267,9 @@ class HeldCommand:
         return await asyncio.to_thread(watchdog.survivors, self._group, self._marker)
 
     async def _until_lost(self, held: Held) -> bool:
-        """Wait until `held` is lost or about to expire. Return whether that interrupts work."""
+        """Wait until `held` is lost or about to expire. Return whether the command or one of its
+        children may still be running.
+        """
         while True:
             remaining = held.remaining
             pause = self._schedule.pause(remaining)
@@ -320,7 +327,7 @@ class HeldCommand:
         # Closing its pipe makes the watchdog terminate the command.
         await asyncio.to_thread(self._watchdog.communicate)
         if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # the watchdog was killed
-            watchdog.end(self._group, self._marker, until=0.0)
+            watchdog.end(self._group, self._marker, until=0.0)  # sends SIGKILL immediately
         await self._ended
 
 

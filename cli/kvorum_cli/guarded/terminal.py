@@ -84,7 +84,8 @@ class Terminal:
             os.killpg(group, signal.SIGCONT)
             return
         had_terminal = self.take_back(group)
-        if self._file is None or (number == signal.SIGSTOP and not had_terminal):
+        is_background_stop = number == signal.SIGSTOP and not had_terminal
+        if self._file is None or is_background_stop:
             return  # no shell would resume the CLI, so only the child stays suspended
         write_note(note)
         # Suspend the CLI's own process group, so that the shell sees the job as stopped.

@@ -55,7 +55,7 @@ def guard(group: int, marker: str, pipe: int) -> int:
     """
     until = math.inf
     while read := _next(pipe, until):
-        (until,) = DEADLINE.unpack(read[-DEADLINE.size :])
+        (until,) = DEADLINE.unpack(read[-DEADLINE.size :])  # only the latest deadline counts
     is_overdue = now() >= until
     end(group, marker, until)
     return OVERDUE if is_overdue else 0
@@ -76,7 +76,8 @@ def _next(pipe: int, until: float) -> bytes:
 def end(leader: int, marker: str, until: float) -> None:
     """Terminate the process `leader`, its group and its descendants.
 
-    SIGKILL follows SIGTERM after the grace period, but no later than `until`.
+    SIGKILL follows SIGTERM after the grace period, but no later than `until`. If `until` has
+    passed, only SIGKILL is sent.
     """
     deadline = min(until, now() + GRACE_SECONDS)
     groups = groups_below(leader, marker)
@@ -113,7 +114,7 @@ def survivors(leader: int, marker: str) -> list[str]:
                 pid_and_name, _, fields = file.read().rpartition(") ")
         except OSError:  # the process has exited
             continue
-        if not fields.startswith("Z"):
+        if not fields.startswith("Z"):  # a zombie has already exited
             found.append(f"{pid_and_name})")
     return found
 

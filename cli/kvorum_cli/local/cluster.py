@@ -286,11 +286,11 @@ class LocalCluster:
         return [node for node in self.manifest.nodes if node.name in processes]
 
     def processes(self) -> dict[str, set[int]]:
-        """Return the process IDs of each running node, and reap exited children. A node that was
-        started twice briefly has two.
+        """Return the process IDs of each running node, and reap exited children.
 
-        Nodes are found by their command lines. Children are also found by PID, because a new
-        process's command line may not be visible yet.
+        A node that was started twice has two IDs for a moment. Nodes are found by their command
+        lines. Children are also found by PID, because a new process's command line may not be
+        visible yet.
         """
         alive = {child.pid for child in self._children if child.poll() is None}
         lines = command_lines()
@@ -529,7 +529,7 @@ class LocalCluster:
             return False
 
     def _has_data(self) -> bool:
-        """Return whether any node has data or is running, which fixes the cluster's options."""
+        """Return whether any node has data or is running. The options can then no longer change."""
         has_data = any((self.directory / node.name).exists() for node in self.manifest.nodes)
         return has_data or bool(self.running())
 

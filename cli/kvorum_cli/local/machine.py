@@ -23,6 +23,7 @@ BAD_SYNC_MS = 50.0
 FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
 STEP_SECONDS_MAX = 0.05
+"""The largest tolerated jump of the wall clock during the checks."""
 
 Finding = tuple[str, str, str]
 """A problem that ``kvorum doctor`` found on this machine, as (severity, description, remedy)."""

@@ -1,11 +1,12 @@
 """Start and monitor a local cluster for ``kvorum up``.
 
-Each node's status and process are polled every half second. On a terminal, the table is redrawn in
-place. Otherwise it is printed once, when the cluster is serving, followed by one line for each
-change of a node's role or state.
+Each node's status and process are polled. In the foreground on a terminal, the table is redrawn in
+place. Otherwise it is printed once, when the cluster is serving. In the foreground, one line then
+follows for each change of a node's role or state.
 
 The nodes started here are stopped on return, even after an exception. Only :func:`run_detached`
-leaves them running, once they are serving. Nodes that were already running are not affected.
+leaves them running, if the cluster works at least partly. Nodes that were already running are not
+affected.
 """
 
 from __future__ import annotations
@@ -69,6 +70,7 @@ class StatusPoller:
         self._cluster = cluster
         self._client = client
         self._seen: set[str] = set()
+        """The nodes that have responded since they were started."""
 
     async def poll(self) -> list[NodeView]:
         """Query the status of every node, in the order of ``cluster.json``."""
@@ -132,7 +134,7 @@ async def run_detached(
             cluster.start(missing)
             directory_lock.close()
             views = await _until_settled(cluster)
-            if any(map(_has_leaders, views)):
+            if any(map(_has_leaders, views)):  # the cluster works at least partly
                 to_stop = [node for node in missing if node not in cluster.running()]
         except asyncio.CancelledError:
             if not received:
@@ -159,7 +161,9 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
             dead = _dead(cluster, views)
             left = [view for view in views if view not in dead]
             # After a crash, stop waiting if no majority is left or the other nodes are ready.
-            if dead and (2 * len(left) <= len(views) or all(map(_has_leaders, left))):
+            lacks_majority = 2 * len(left) <= len(views)
+            are_others_ready = all(map(_has_leaders, left))
+            if dead and (lacks_majority or are_others_ready):
                 break
             await asyncio.sleep(REFRESH_SECONDS / 5)
     return views
@@ -168,7 +172,9 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
 def _has_leaders(view: NodeView) -> bool:
     """Return whether the node knows a leader for each of its groups. Alarms are ignored."""
     groups = view.status.groups if view.status is not None else ()
-    return view.state == RUNNING or (bool(groups) and all(group.leader for group in groups))
+    if view.state == RUNNING:  # the CLI may not read the status, so it cannot check
+        return True
+    return bool(groups) and all(group.leader for group in groups)
 
 
 def _dead(cluster: LocalCluster, views: Sequence[NodeView]) -> list[NodeView]:
@@ -256,7 +262,8 @@ async def _print_transitions(
         now = {view.name: (view.role, view.term, view.state) for view in views}
         for view in views:
             changed = now[view.name] != before.get(view.name)
-            if changed and (shown or view.state == DOWN):
+            is_reported = shown or view.state == DOWN  # during startup, only exits are reported
+            if changed and is_reported:
                 _print_transition(cluster, view, settings)
         before = now
         if all(view.state == DOWN for view in views):
@@ -344,7 +351,9 @@ def program() -> str:
     """Return "kvorum" for suggested commands, or the path of this script if PATH misses it."""
     invoked_path = Path(sys.argv[0])
     found = shutil.which("kvorum")
-    if invoked_path.name != "kvorum" or (found and Path(found).resolve() == invoked_path.resolve()):
+    if invoked_path.name != "kvorum":
+        return "kvorum"
+    if found and Path(found).resolve() == invoked_path.resolve():
         return "kvorum"
     return as_typed(invoked_path)
 

@@ -51,6 +51,7 @@ class EtcdConnection:
         self._rotation = itertools.cycle(side.endpoints)
         self._connecting = asyncio.Lock()
         self._token: str | None = None
+        """None before the login, and "" if the cluster has auth disabled."""
         self.endpoint = next(self._rotation)
         self.cluster_id = 0
 
@@ -85,6 +86,7 @@ class EtcdConnection:
         endpoint, stream = await self._with_failover(attempt)
         try:
             async for response in stream:
+                # The caller handles a cancellation that is due to a compaction.
                 if response.canceled and not response.compact_revision:
                     self._handle_failure(endpoint, None, response.cancel_reason)
                     return
@@ -186,6 +188,8 @@ class EtcdConnection:
                 f"the {side.name} rejected a request: {text}; check {side.login_options}, and the "
                 "user's permissions"
             )
+        # A full database has the same status as a message that is too large.
+        is_too_large = status is grpc.StatusCode.RESOURCE_EXHAUSTED and "space exceeded" not in text
         if status in RETRIED_STATUSES or any(phrase in text for phrase in RETRIED_PHRASES):
             self._leave(endpoint)
         elif "required revision" in text:
@@ -198,9 +202,7 @@ class EtcdConnection:
             raise LeaseMissing(line)
         elif status is grpc.StatusCode.UNIMPLEMENTED:
             raise Rejected(f"{endpoint} does not serve etcd's API; use a client port of etcd 3.4+")
-        elif status is grpc.StatusCode.INVALID_ARGUMENT or (
-            status is grpc.StatusCode.RESOURCE_EXHAUSTED and "space exceeded" not in text
-        ):
+        elif status is grpc.StatusCode.INVALID_ARGUMENT or is_too_large:
             raise Invalid(line)
         else:
             raise Rejected(line)

@@ -39,7 +39,7 @@ class EtcdStore:
         self.partitions = 1
 
     async def connect(self) -> None:
-        await self.revisions(self._probe_key)
+        await self.revisions(self._probe_key)  # every response has the cluster id
         self.cluster_id = self._connection.cluster_id
 
     async def close(self) -> None:
@@ -82,7 +82,7 @@ class EtcdStore:
         key, end = range_of(prefix)
         last_event = after[1]
         while True:
-            # etcd before 3.4.25 may report progress ahead of events, so never resume from there.
+            # etcd before 3.4.25 may report progress ahead of events, so resume from the last event.
             create = etcd.WatchCreateRequest(key=key, range_end=end, start_revision=last_event + 1)
             async with aclosing(self._connection.watch(_watch_requests(create))) as responses:
                 async for response in responses:
@@ -95,7 +95,7 @@ class EtcdStore:
                     if response.events:
                         last_event = response.events[-1].kv.mod_revision
                         yield WatchBatch(list(map(_change_of, response.events)), {1: last_event})
-                    elif not response.created:
+                    elif not response.created:  # a progress notification
                         yield WatchBatch([], {1: response.header.revision})
             await asyncio.sleep(RETRY_SECONDS)
 

@@ -148,6 +148,7 @@ class KvorumStore:
                         "probably because its history was compacted; "
                         "the copy must start again"
                     ) from None
+                # Without a cluster id, `connect` has not succeeded, so the address may be wrong.
                 case kvorum.Unavailable() | kvorum.DeadlineExceeded() if not self.cluster_id:
                     raise Interrupted(
                         f"the {side.name} is unavailable ({error}); check that it is running, and "
@@ -174,6 +175,7 @@ class KvorumStore:
 
 
 def _position_of(watch: kvorum.Watch) -> Revisions:
+    # `places` has the next revision of each partition.
     return {group: revision - 1 for group, revision in watch.places.items()}
 
 

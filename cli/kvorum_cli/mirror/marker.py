@@ -84,8 +84,9 @@ class Marker(NamedTuple):
         own = sorted(
             {revision for revision in (*self.own_revisions, *written) if revision > checked}
         )
-        # If the list is too long, its oldest revisions count as checked. An earlier write by
-        # another client may then go undetected.
+        # An own revision that directly follows `checked` leaves no room for a conflict. If the list
+        # is too long, its oldest revisions count as checked too, so an earlier write by another
+        # client may go undetected.
         while own and (own[0] == checked + 1 or len(own) > OWN_REVISIONS_MAX):
             checked = own.pop(0)
         return self._replace(checked=checked, own_revisions=tuple(own))
@@ -105,8 +106,10 @@ class Markers:
         origin = digest(repr((source_id, sorted(set(scope.excluded)))).encode())
         self._own = Marker(origin, secrets.token_hex(8))
         self._written: dict[int, KeyState] = {}
+        """This process's last marker in each partition, which the next txn expects."""
         self._keys = key_in_each_partition(destination, MARKER_PREFIX, scope.prefix)
         self._current = dict.fromkeys(self._keys, self._own)
+        """For each partition, the basis of the next marker."""
         self.is_claimed = False
         self.source_revision = 0
         """See `Marker.source_revision`. A lower one after a restart reveals a restored source."""
@@ -146,7 +149,7 @@ class Markers:
     async def claim(self, revisions: Revisions) -> None:
         """Overwrite the markers, so that an earlier mirror process fails at its next write.
 
-        WatchBatch by other clients after `revisions` count as conflicts.
+        Writes by other clients after `revisions` count as conflicts.
         """
         for partition, checked in revisions.items():
             self._current[partition] = self._own.advanced(checked)
@@ -157,7 +160,7 @@ class Markers:
                 # The replaced mirror has continued to write since the check.
                 written = *previous.own_revisions, previous.revision
                 self._advance(partition, previous.checked, written)
-                await self.write(partition, [])
+                await self.write(partition, [])  # stores the updated marker
         self.is_claimed = True
 
     def record_checked(self, revisions: Revisions) -> None:
@@ -171,6 +174,7 @@ class Markers:
 
     async def check_claim(self) -> None:
         """Raise Stop if another mirror process has taken over writing to the destination."""
+        # A mirror claims every partition, so one marker is enough.
         if (await self.read(min(self._written))).process != self._own.process:
             raise _taken_over()
 

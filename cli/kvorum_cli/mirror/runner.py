@@ -107,6 +107,7 @@ class Runner:
             with suppress(ExceptionGroup, TimeoutError):  # a cluster may be unavailable
                 async with asyncio.timeout(LAST_RENEWAL_SECONDS_MAX):
                     await self._session.leases.renew_all()
+        # SIGTERM is the normal way to end a mirror that follows changes.
         if signals and (self._once or signals[0] == signal.SIGINT):
             raise Stop(
                 DIED_BY_SIGNAL + signals[0],
@@ -118,10 +119,13 @@ class Runner:
         reason = ""
         while True:
             try:
+                # --overwrite applies only to the keys from before the first claim, not to later
+                # conflicts.
                 await self._attempt(overwrite and not mirror.markers.is_claimed)
             except _Finished:
                 return
             except Interrupted as error:
+                # Do not retry before the first claim, because an option may be wrong.
                 if self._once or not mirror.markers.is_claimed:
                     raise
                 if mirror.progress.state != "waiting" or str(error) != reason:

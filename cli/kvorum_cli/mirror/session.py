@@ -153,7 +153,7 @@ class Session:
 
     async def _watch_destination(self, after: Revisions) -> None:
         """Raise Stop at the first conflict after the revisions `after`."""
-        # The marker of each partition at the revision of its last change, with that revision.
+        # For each partition, the revision of its last change and the marker at that revision.
         markers: dict[int, tuple[int, Marker]] = {}
         async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:
             async for changes in watch:
@@ -165,18 +165,21 @@ class Session:
                         marker = await self._markers.read(partition, entry.revision)
                         markers[partition] = entry.revision, marker
                     if not markers[partition][1].covers(entry):
-                        # Raises Stop, unless a lease expiry in the destination deleted the key.
                         await self._handle_foreign_change(entry)
                 if changes.entries:  # etcd before 3.4.25 may report progress ahead of events
                     self._markers.record_checked(changes.position)
 
     async def _handle_foreign_change(self, entry: KeyState) -> None:
-        """Copy the key again if the expiry of its lease deleted it. Otherwise raise Stop."""
+        """Raise Stop, unless `entry` deletes a key with a lease. Such a delete may be an expiry in
+        the destination, so the key is copied again.
+        """
         previous = await self._destination.get(entry.key, entry.revision - 1)
         async with self._writing:
-            if entry.value is not None or previous is None or not previous.lease:
-                # The next start checks only existing keys, so it would miss a deletion, or a value
-                # that the mirror has replaced.
+            may_be_expiry = entry.value is None and previous is not None and bool(previous.lease)
+            if not may_be_expiry:
+                # Release the markers, so that the next start requires --overwrite. Its own check
+                # covers only existing keys, and would miss a deletion or a value that the mirror
+                # has replaced.
                 with suppress(Stop):
                     await self._markers.release()
                 raise ForeignWrite(entry.key)

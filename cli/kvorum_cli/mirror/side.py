@@ -57,5 +57,5 @@ def _parse_one(text: str) -> tuple[str, str]:
         return scheme, address.removesuffix("/")
     if scheme not in ("dns", "srv") and not split_address(text):
         raise ValueError(f"{text!r} is not an endpoint; write {FORMS}")
-    parse_endpoint(text)
+    parse_endpoint(text)  # raises ValueError for an invalid endpoint
     return "", text

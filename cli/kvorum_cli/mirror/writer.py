@@ -108,7 +108,7 @@ class Writer:
             await self._markers.put(partition, entry)
         except Invalid as error:
             raise _rejection(entry, error) from None
-        await self._markers.write(partition, [])
+        await self._markers.write(partition, [])  # clears `large_key`
 
 
 def _rejection(entry: KeyState, error: Invalid) -> Rejected:

@@ -56,6 +56,7 @@ def as_typed(word: str | Path) -> str:
     """
     word = str(word)
     text = escape(os.fsencode(word))
+    # `Stop` collapses repeated spaces in its message, so they are escaped too.
     if text == word and "  " not in word:
         return shlex.quote(word)
     return "$'" + text.replace("'", "\\'").replace("  ", r" \x20") + "'"

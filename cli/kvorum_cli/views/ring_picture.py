@@ -3,8 +3,8 @@
 The outer band shows each partition's leader, and the inner arcs show its other replicas. The nodes
 and their shares are listed beside the ring. Each partition has a tooltip.
 
-A node keeps its colour when later nodes are added. The picture has its own background and follows
-the viewer's light or dark colour scheme, so it is legible on any page.
+Colours are assigned in the order of the nodes' names. The picture has its own background and
+follows the viewer's light or dark colour scheme, so it is legible on any page.
 """
 
 from __future__ import annotations

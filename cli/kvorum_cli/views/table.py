@@ -74,9 +74,9 @@ class NodeView:
 
     @property
     def lag(self) -> int | None:
-        """The most committed entries that the node has not applied in a partition that it follows.
+        """The node's largest number of committed but unapplied entries in any partition.
 
-        None if it follows no partition, or if its status is unknown.
+        None if the node follows no partition, or if its status is unknown.
         """
         lags = {} if self.status is None else self.status.lags(self.cluster)
         return max((lag for group, lag in lags.items() if group != CATALOG_GROUP), default=None)
