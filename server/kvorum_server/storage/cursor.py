@@ -17,8 +17,8 @@ TOMBSTONES_MAX = 100
 
 Row: TypeAlias = tuple[bytes, bytes]
 Present: TypeAlias = Callable[[], Gaps | None]
-"""Returns the empty key ranges that a scan may skip, or None after a write, when they may no longer
-match the scan's view.
+"""Returns the *gaps*, which are empty key ranges that a scan may skip. Returns None after a write,
+because the gaps may no longer match the scan's view.
 """
 
 
@@ -55,14 +55,16 @@ class Cursor:
         self._fail = fail
 
     def pin(self) -> None:
-        """Create ``iterator``, which few scans need. The engine must call this before a write."""
+        """Create ``iterator``, which few scans need. The engine must call this before a write,
+        because an iterator sees the rows as of its creation.
+        """
         if self._create is not None:
             self.iterator = self._create()
             self._create = None
 
     def release(self) -> None:
         """Free the iterators, which would otherwise keep the database open. Call at most once."""
-        if self._create is None:
+        if self._create is None:  # `pin` has created `iterator`
             del self.iterator
         self._create = None
         del self.limited
@@ -135,14 +137,14 @@ def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[R
                 return
             yield end, cursor.limited.value()
             if end == start:
-                return
+                return  # `prev` would step over the tombstones before the range
             cursor.limited.prev()
         if not cursor.hit_tombstone_limit():
             return
         gaps = present()
         if gaps is None or gaps.backwards(end) == end:
-            # Rows between the last gap and here may have been deleted. Do not scan the gap itself
-            # again.
+            # Search for the previous row only as far as the nearest gap, which the next iteration
+            # jumps over.
             first = start if gaps is None else gaps.last_end(end, start)
             last = _end_of_last(cursor, first, end)
             if gaps is not None:
@@ -174,7 +176,7 @@ def _seek_before(iterator: RdictIter, end: bytes) -> None:
 
 def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
     """Yield the rows in [start, end). Other reads may move `cursor` between two rows."""
-    _seek(cursor, end if reverse else start, reverse, past=reverse)
+    _seek(cursor, end if reverse else start, reverse, past=reverse)  # `end` is exclusive
     while cursor.iterator.valid():
         moves = cursor.moves
         key = cursor.iterator.key()

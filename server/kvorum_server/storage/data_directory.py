@@ -126,7 +126,7 @@ def _quarantine_and_reopen(
     segment_bytes: int,
     new_identity: Callable[[], int],
 ) -> OpenLog:
-    # Hold the lock until everything has moved, so that no other process can start meanwhile.
+    # Hold the lock until everything has moved, so that no other process opens half of the data.
     try:
         target = quarantine(data, found)
     except OSError as error:
@@ -177,7 +177,7 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raise IncompleteDirectory if the database belongs to another `identity` than the log."""
+    """Raise IncompleteDirectory if the database names another owner than the log's `identity`."""
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
@@ -348,7 +348,9 @@ def recorded_corruption(state: Path) -> str:
 
 
 def dismiss_corruption(state: Path) -> None:
-    """Keep the error that is saved in the directory `state` only as a hint. Raise OSError."""
+    """Rename the saved error in `state` to UNCONFIRMED_FILE, so that it no longer marks the
+    database as corrupt. Raise OSError.
+    """
     if (state / DAMAGE_FILE).exists():
         os.replace(state / DAMAGE_FILE, state / UNCONFIRMED_FILE)
         sync_directory(state)

@@ -49,8 +49,9 @@ def largest_compaction(
 ) -> int:
     """Return an upper bound on the bytes that the next RocksDB compaction of `files` writes.
 
-    Level 0 is compacted into `base_level`. A new file overlaps at most `step_bytes` and one more
-    file on the next level. If `is_split` is true, assume the same of the existing files.
+    Level 0 and the `memory_bytes` of the memtables are compacted into `base_level`. RocksDB splits
+    its output, so that each new file overlaps at most `step_bytes` plus one file on the next level.
+    If `is_split` is true, assume that the existing files also respect this limit.
 
     >>> old, new = TableFile(6, 500, b"a", b"m"), TableFile(6, 300, b"n", b"z")
     >>> fresh = TableFile(0, 10, b"b", b"c")
@@ -80,7 +81,11 @@ def largest_compaction(
 
 
 def widest_file(files: Iterable[TableFile]) -> TableFile | None:
-    """Return the file below level 0 whose compaction into the next level is the largest."""
+    """Return the file below level 0 whose compaction into the next level is the largest.
+
+    Only a file that overlaps several files on that level counts, because splitting another one does
+    not reduce its compaction.
+    """
     below = [level for number, level in _by_level(files).items() if number]
     sizes = {
         file: file.size_bytes + _size(overlapping)
@@ -106,8 +111,8 @@ def _overlaps(levels: list[list[TableFile]]) -> Iterator[tuple[TableFile, list[T
 
 
 def resume_bytes(reserve_bytes: int, volume_bytes: int) -> int:
-    """Return the free space at which writes resume: twice `reserve_bytes`, so that they do not keep
-    stopping, or less on a small volume.
+    """Return the free space at which writes resume: twice `reserve_bytes`, so that they do not stop
+    again immediately. On a small volume, the result is lower.
 
     >>> [resume_bytes(256, volume) for volume in (100_000, 1024, 512, 200)]
     [512, 352, 288, 256]

@@ -1,7 +1,8 @@
 """Errors of the data directory, each with a one-line message.
 
-These are not bugs and are never retried: the node prints the message and stops. ``NoSpaceLeft`` is
-defined in ``disk.py`` instead, because a running node tolerates a full disk.
+These are not bugs. The node prints the message and stops, unless it is starting and can quarantine
+the corrupt data (``data_directory.py``). ``NoSpaceLeft`` is defined in ``disk.py`` instead, because
+a running node tolerates a full disk.
 """
 
 import re

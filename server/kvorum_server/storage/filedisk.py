@@ -241,7 +241,7 @@ def _acquire_lock(descriptor: int, directory: Path) -> None:
 
 def _allocate(descriptor: int, size: int) -> None:
     if sys.platform == "linux":
-        if size:
+        if size:  # posix_fallocate rejects a length of 0
             os.posix_fallocate(descriptor, 0, size)
         return
     for offset in range(0, size, len(_ZEROS)):

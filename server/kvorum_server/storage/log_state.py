@@ -226,7 +226,8 @@ class LogState:
         # Entries up to checkpoint_index are already flushed to RocksDB, and contradiction() rejects
         # appending them again. Only StateRebuilt can lower that index, and it must follow
         # StateLost. The two records are used just for that purpose; no data is lost.
-        # CheckpointTaken then restores the index.
+        # CheckpointTaken then restores the index. StateRebuilt also clears `state_lost`, so a state
+        # that is really lost must be marked again.
         records: list[Record] = [
             StateLost(*place),
             StateRebuilt(*place, state.space, state.start_index),
@@ -259,9 +260,9 @@ class LogState:
                 result.replicas[group] = ReplicaState.decode(replica, body)
                 continue
             record = decode(kind, group, replica, body)
-            begins = (NodeIdentity, BootstrapRecord, ReplicaRetired, EntrySkipped, StateLost)
+            allowed = (NodeIdentity, BootstrapRecord, ReplicaRetired, EntrySkipped, StateLost)
             orphan = isinstance(record, EntrySkipped | StateLost) and group not in result.replicas
-            if not isinstance(record, begins) or orphan:
+            if not isinstance(record, allowed) or orphan:
                 raise CorruptRecord(
                     "the header of a write-ahead log segment contains an unexpected "
                     f"{type(record).__name__} record"

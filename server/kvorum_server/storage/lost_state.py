@@ -78,9 +78,10 @@ def spaces_without_state(replicas: Mapping[GroupId, RecoveredReplica]) -> list[i
 def take_back(
     old: Engine, engine: Engine, recovered: Recovered, lost: Collection[int] = ()
 ) -> Recovered:
-    """Copy to `engine` each awaited state that is readable in the quarantined database `old`.
+    """Copy to `engine` each lost state that is readable in the quarantined database `old`, and that
+    would otherwise need a snapshot.
 
-    Skip the spaces in `lost`. Return `recovered` with the other replicas restored.
+    Skip the spaces in `lost`. Return `recovered`, updated with the states that were copied.
     """
     replicas = dict(recovered.replicas)
     records = list(recovered.unwritten)
@@ -88,7 +89,8 @@ def take_back(
         meta = None if replica.space in lost else stored_meta(old, replica.space)
         if meta is None or not is_in_log(meta, replica) or not is_readable(old, replica.space):
             continue
-        # A new space keeps `old` from being taken back again if the state check rejects this state.
+        # This state may later be found corrupt. With a new space, the replica then no longer refers
+        # to the rows in `old`, so they are not copied again.
         space = 1 + max([*engine.spaces(), *(other.space for other in replicas.values())])
         store_rows(engine, space, rows_of(old, replica.space))
         replicas[replica.group] = replace(

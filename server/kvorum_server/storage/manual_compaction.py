@@ -39,6 +39,7 @@ class ManualCompaction:
         self._starting = threading.Lock()
         self._step_ended = threading.Event()
         self._flushes_until = 0.0
+        """The monotonic time until which the flush of the current step may include new rows."""
         self._is_cancelled = False
         self.reserved_bytes = 0
         """The disk space that the current step may need, and that new data must not use."""
@@ -65,13 +66,15 @@ class ManualCompaction:
         self._is_cancelled = True
         was_running = self._running.locked()
         if was_running:
-            self._database.cancel_all_background(False)
+            self._database.cancel_all_background(False)  # False: do not wait
         with self._running:
             return was_running
 
     @contextlib.contextmanager
     def between_flushes(self) -> Iterator[None]:
-        """Keep the rows that the block writes out of the flush of a step that is starting."""
+        """Wait until a step that is starting has switched the memtable, and start no step during
+        the ``with`` block. That step's flush then omits the rows that the block writes.
+        """
         with self._starting:
             self._step_ended.wait(max(0.0, self._flushes_until - time.monotonic()))
             yield
@@ -106,7 +109,7 @@ class ManualCompaction:
             else:
                 return False
             if not self._step(first, last, space, held):
-                continue
+                continue  # plan the step again, with the new size of the held rows
             if last is None:
                 return not self._is_cancelled and self._errors() == errors
             if wide:
@@ -152,7 +155,7 @@ class ManualCompaction:
         """
         files = [(file["end_key"], file["size"]) for file in self._database.live_files()]
         remaining: list[tuple[bytes, int]] = sorted(file for file in files if file[0] >= start)
-        for last, size in remaining[:-1]:
+        for last, size in remaining[:-1]:  # a range with the last file extends to the end
             size_bytes -= size
             if size_bytes <= 0:
                 return last

@@ -163,7 +163,8 @@ class SnapshotInstalled:
 @dataclass(frozen=True, slots=True)
 class CheckpointTaken:
     """Records a flush of the storage engine. ``applied`` holds (group, log index) pairs. Each
-    group's data on disk includes at least the log entries up to that index.
+    group's data on disk includes at least the log entries up to that index. A group without a
+    replica on this node is ignored.
     """
 
     applied: tuple[tuple[GroupId, int], ...]

@@ -48,8 +48,9 @@ _UNREADABLE = "data that was synced to disk is corrupt or missing"
 class RecoveredReplica:
     """One replica's metadata and entries, as read at startup.
 
-    ``entries`` has no gaps and follows ``log_start``, at which the membership is ``configuration``.
-    The other fields are those of ``ReplicaState``.
+    ``log_start`` is the index and term of the last compacted entry, at which the membership is
+    ``configuration``. ``entries`` follows it without gaps. The other fields are those of
+    ``ReplicaState``.
     """
 
     group: GroupId
@@ -90,7 +91,11 @@ class Recovered:
 
 @dataclass(slots=True)
 class FoundLog:
-    """A log that has been read and repaired. New records go to the last of ``segments``."""
+    """A log that has been read and repaired.
+
+    New records go to the last of ``segments``. ``spares`` are the empty, preallocated segments that
+    follow it. ``end`` and ``claim`` are as in ``LogReader``.
+    """
 
     state: LogState
     live: LiveEntries
@@ -116,7 +121,7 @@ class FoundLog:
         first = entries[0].index if entries else state.last_index + 1
         if first != state.start_index + 1:
             raise WalDamage(
-                segment_name(self.segments[0].number - 1),
+                segment_name(self.segments[0].number - 1),  # they must have been in an earlier file
                 0,
                 f"entries {state.start_index + 1} to {first - 1} of group {group} are missing from "
                 "the write-ahead log",
@@ -164,7 +169,7 @@ class LogReader:
     suspect: tuple[str, int, str] | None = None
     """The (file name, offset, reason) of the first segment that does not continue the previous one.
 
-    This also happens after a crash or before an unused segment, so it is corruption only if synced
+    A crash or a preallocated segment has the same effect, so this is corruption only if synced
     data is missing.
     """
 
@@ -229,7 +234,7 @@ class LogReader:
         write, or None if that is unreadable.
         """
         name = segment_name(number)
-        if self.end == _NOWHERE:
+        if self.end == _NOWHERE:  # the oldest segment, whose header supplies the initial state
             if first is None:
                 raise WalDamage(name, PREFIX_BYTES, _UNREADABLE)
             _, self.state = decode_start(first.frames)
@@ -298,6 +303,7 @@ class LogReader:
         """
         if self.claim <= self.end:
             return
+        # Report the end of the replay, unless the lost data reaches into a later segment.
         if self.suspect is None or self.claim.segment == self.end.segment:
             raise WalDamage(segment_name(self.end.segment), self.end.offset, _UNREADABLE)
         raise WalDamage(*self.suspect)
@@ -371,6 +377,7 @@ def _repaired(
     while usable < len(spares) and _is_blank(spares[usable], segment_bytes):
         usable += 1
     if len(spares) > usable:
+        # Otherwise the next start would report the removed segments as missing.
         with closing(Extent(disk)) as extent:
             extent.lower(reading.state.boot, segments[-1].number + usable)
     # Remove the newest first and sync each removal, so that a crash cannot leave a gap.
@@ -409,7 +416,7 @@ def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
     The caller must delete any later segments that contain data.
     """
     if found.number < claim.segment:
-        return 0
+        return 0  # the whole segment is known to be synced
     start = claim.offset if found.number == claim.segment else 0
     data = found.file.read(start, found.size_bytes - start)
     torn_bytes = 0

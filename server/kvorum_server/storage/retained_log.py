@@ -72,7 +72,7 @@ class RetainedSegments:
 class SegmentRead:
     """Completes `reads` from the writes of an open segment, which end at the offset `end`.
 
-    `highest` has the last entry of each group in the segment that was not overwritten.
+    `highest` has each group's last index in the segment, not counting overwritten entries.
     """
 
     def __init__(

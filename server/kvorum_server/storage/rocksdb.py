@@ -4,6 +4,9 @@ RocksDB's write-ahead log is disabled, because kvorum's log already has every en
 memtable until a flush writes them to a sorted file and syncs it. Flushes of one column family reach
 the disk in write order, and memtables switch only between writes, so a crash leaves a prefix of the
 batches. Data and applied indexes are in the same batch and therefore stay consistent.
+
+On a nearly full disk, the engine *holds* new rows in memory until a flush fits. See
+``space_guard.py``.
 """
 
 import errno
@@ -128,15 +131,18 @@ class RocksEngine:
         self._directory = str(path)
         self._reserve_bytes = config.disk_reserve_bytes
         self._free_bytes: Callable[[], int] | None = None
+        """Returns the free disk space. None until ``guard_writes`` is called."""
         self._unchecked_bytes = 0
         """How much may be written before the free space is checked again."""
         self._database = _open(path, config, read_only)
         self._space = SpaceGuard(self._database, config, self._set_options)
         self._cursors: WeakSet[Cursor] = WeakSet()
         self._unpinned: WeakSet[RocksSnapshot] = WeakSet()
+        """The snapshots that have no iterator yet, because no write has followed them."""
         self._flushing = threading.RLock()
         self._manual_compaction = ManualCompaction(self._database)
         self._gaps = Gaps()
+        """The key ranges that contain only tombstones, which scans skip."""
         self._dropped: list[int] = []
         self._writes = 0
         self._written_bytes = self._flushed_bytes = 0
@@ -144,7 +150,7 @@ class RocksEngine:
         try:
             self._check_format(read_only)
             if not read_only:
-                self.usable_bytes(shutil.disk_usage(path).free)
+                self.usable_bytes(shutil.disk_usage(path).free)  # enables compactions if they fit
         except StorageError:
             self.close()
             raise
@@ -162,7 +168,7 @@ class RocksEngine:
         # rocksdict leaks 32 bytes if it is asked to fetch the value of an absent key.
         if not self._database.key_may_exist(key):
             return True, None
-        found = self._database.key_may_exist(key, True)
+        found = self._database.key_may_exist(key, True)  # True fetches the value
         assert isinstance(found, tuple)
         may_exist, value = found
         # RocksDB returns the value only if it is in memory.
@@ -241,7 +247,7 @@ class RocksEngine:
         return snapshot
 
     def flush(self) -> None:
-        """Make all previous writes durable. Releases the GIL, and writes may continue meanwhile."""
+        """Make all previous writes durable. Releases the GIL, so other writes can continue."""
         with self._flushing:
             written_bytes = self._written_bytes
             self._space.flush_started()
@@ -265,7 +271,7 @@ class RocksEngine:
 
     def compact(self, free_bytes: Callable[[], int]) -> bool:
         """Rewrite the database files without the deleted rows. This can take minutes, so call it
-        in its own thread; reads and writes may continue meanwhile.
+        in its own thread; it does not block reads and writes.
 
         `free_bytes` returns the free disk space. Return False if the compaction stopped early,
         because that space is too small or the engine was closed.
@@ -277,7 +283,7 @@ class RocksEngine:
         assert space != RESERVED_SPACE, "the reserved space cannot be dropped"
         start, end = space_prefix(space), space_prefix(space + 1)
         if next(self.scan(start, end), None) is None:
-            return
+            return  # the space is already empty
         self._pin_snapshots()
         self._writes += 1
         try:
@@ -352,25 +358,26 @@ class RocksEngine:
         `free_bytes` returns the free disk space.
         """
         self._free_bytes = free_bytes
-        self.usable_bytes(free_bytes())
+        self.usable_bytes(free_bytes())  # starts holding if the disk is already full
 
     def usable_bytes(self, free_bytes: int) -> int:
         """Adapt to the disk's `free_bytes`, and return the part that compactions do not need."""
         return self._adjust(free_bytes, 0)
 
     def _adjust(self, free_bytes: int, incoming_bytes: int) -> int:
-        """Start or end holding, and return the usable space that `incoming_bytes` leave."""
+        """Start or end holding, and return the usable space after writing `incoming_bytes`."""
         unreserved = free_bytes - self._manual_compaction.reserved_bytes
         usable = self._space.adjust(unreserved, has_readers=bool(self._cursors))
         usable = max(0, usable - incoming_bytes)
         self._unchecked_bytes = max(FLUSH_SLACK_BYTES, usable // 4)
+        # Even without a reserve, rows are held once no space is usable.
         must_hold = self._free_bytes is not None and usable < max(1, self._reserve_bytes)
         if must_hold != self._space.is_holding:
             self._space.hold(must_hold)
             if must_hold and self.can_flush(free_bytes):
-                # A memtable with a Bloom filter cannot grow, so replace it. RocksDB does not
-                # replace an empty memtable.
+                # A memtable with a Bloom filter cannot grow, so replace it with a flush.
                 batch = WriteBatch(raw_mode=True)
+                # RocksDB does not replace an empty memtable, so write an existing row again.
                 batch.put(FORMAT_KEY, FORMAT.to_bytes(4, "big"))
                 self._write(batch, {})
                 self._flush(wait=False)
@@ -439,7 +446,7 @@ class RocksEngine:
             lambda error: _failure("read", self._directory, error),
         )
         if bound is None:
-            cursor.pin()
+            cursor.pin()  # these callers use `cursor.iterator` directly
         self._cursors.add(cursor)
         return cursor
 
@@ -454,7 +461,7 @@ class RocksEngine:
         # loop.
         options.set_background_purge_on_iterator_cleanup(True)
         options.set_iterate_upper_bound(bound)
-        options.set_max_skippable_internal_keys(tombstones_max)
+        options.set_max_skippable_internal_keys(tombstones_max)  # 0 means no limit
         iterator: RdictIter = self._database.iter(options)
         return iterator
 
@@ -591,8 +598,8 @@ def _table_options(config: Config) -> BlockBasedOptions:
         table.disable_cache()
     # Twice the default: it halves the index and speeds up scans without slowing point reads.
     table.set_block_size(8 * KIB)
-    # A 1 % false positive rate. A put reads the old row first, so inserting new keys depends on
-    # this filter.
+    # 10 bits per key give a 1 % false positive rate, and False selects one filter per file. A put
+    # reads the old row first, so inserting new keys depends on this filter.
     table.set_bloom_filter(10, False)
     # Keep indexes and filters in memory outside the cache (2.5 MB per million rows of 256 bytes).
     # In the cache every read would cost more, especially without partitioning: the filter of a
@@ -608,7 +615,7 @@ def _set_memory(options: Options, config: Config) -> None:
     # slow.
     options.set_memtable_whole_key_filtering(True)
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO)
-    # An eighth of the descriptors is half of those that connections leave free.
+    # Incoming connections leave a quarter of the descriptors free. RocksDB may use half of those.
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     options.set_max_open_files(max(OPEN_FILES_MIN, min(OPEN_FILES_MAX, limit // 8)))
     # By default the limit is split among 64 shards, and a full shard closes files early.

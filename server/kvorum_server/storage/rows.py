@@ -39,7 +39,7 @@ the state hash omits this row.
 """
 
 PREFIX_BYTES: Final = SPACE_BYTES + 1
-"""The length of a row key's prefix: four bytes for the replica and one for the table."""
+"""The length of a row key's prefix: four bytes for the space and one for the table."""
 
 KEY_END: Final = b"\x00\x01"
 
@@ -92,8 +92,8 @@ class DamagedRows(StorageError):
 
 
 def rows_format(level: int) -> int:
-    """Return the row format of the feature `level`. It is stored, so that an older release rejects
-    rows that it would misread.
+    """Return the row format of the feature `level`. The format is stored, so that an older release
+    rejects rows that it would misread.
 
     >>> rows_format(4), rows_format(5), rows_format(6), rows_format(7), rows_format(8)
     (1, 2, 3, 4, 5)
@@ -148,7 +148,10 @@ def unescape(escaped: bytes) -> bytes:
 
 def is_single_key(key: bytes, range_end: bytes) -> bool:
     """Return whether a client's range can contain only `key`."""
-    return not range_end or (bool(key) and range_end == key + b"\x00")
+    if not range_end:
+        return True
+    # For an empty `key`, this `range_end` is a single zero byte, which selects all keys.
+    return bool(key) and range_end == key + b"\x00"
 
 
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:

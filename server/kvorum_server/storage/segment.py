@@ -49,6 +49,7 @@ _CRC: Final = struct.Struct("<I")
 _SEALED: Final = struct.Struct("<QQIB3xIQ")
 """The input of a frame's checksum before the body: segment number, offset and header."""
 _POSITION_BYTES: Final = 16
+"""The size of the segment number and offset in ``_SEALED``, which are not stored."""
 _HEAD: Final = struct.Struct("<IIB3xIQ")
 _KIND_OFFSET: Final = 8
 _START: Final = struct.Struct("<Q")
@@ -193,6 +194,7 @@ def write_at(data: bytes, number: int, offset: int) -> IntactWrite | None:
 
 
 def _claim_at(data: bytes, number: int, offset: int) -> tuple[Position, int] | None:
+    """Return the claim at `offset` and the size of its write, or None if it is invalid."""
     frame = _frame_at(data, number, offset, min(len(data), offset + _CLAIM_FRAME_BYTES))
     if frame is None or frame[0] != RecordKind.CLAIM or len(frame[3]) != _CLAIM.size:
         return None

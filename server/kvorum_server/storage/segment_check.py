@@ -24,12 +24,12 @@ class SegmentCheck:
         """Read the segment. Run this in a thread, and release the GIL at each step."""
         try:
             with closing(self._open_file()) as file:
-                file.evict()  # the next start may have to read the disk instead of the cache
+                file.evict()  # verify the disk, because the next start may not have the cache
                 data = file.read(0, file.size())
             check_prefix(data, self.number)
             yield from self._check_writes(data)
         except FileNotFoundError:
-            return  # the log has become shorter meanwhile
+            return  # the log has deleted the segment since this check was created
         except OSError as error:
             if error.errno == EIO:  # others, such as a lack of descriptors, are not corruption
                 self.error = f"{segment_name(self.number)}: {error.strerror}"

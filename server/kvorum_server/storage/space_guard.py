@@ -27,7 +27,9 @@ HELD_BYTES_MAX = 64 << 30
 """The largest memtable that RocksDB supports."""
 
 RESUME_MARGIN_BYTES = 64 * MIB
-"""The space to flush and compact the most values that one delete copies."""
+"""The usable space above the reserve that one write cannot use up. It is enough to flush and
+compact the values that the largest delete copies.
+"""
 
 MEMTABLE_BLOOM_RATIO = 0.05
 OPEN_FILES_MIN = 256
@@ -50,12 +52,15 @@ class SpaceGuard:
         self._set_options = set_options
         self._options: dict[str, str] = {}
         self._step_bytes = 0
+        """The current limit on the size of one compaction."""
         self._held: dict[bytes, int] = {}
         """The value size of each held row. A flush writes only the newest version of a row."""
         self._key_bytes = 0
         self._value_bytes = 0
         self._earlier_bytes = 0
-        """The size of the unflushed rows from before holding or the running flush started."""
+        """The size of the unflushed rows that are not in ``_held``, because they were written
+        before holding started or before the running flush started.
+        """
         self._is_memtable_limited = True
         self.is_holding = False
         """Whether new rows stay in memory until a flush is requested."""
@@ -67,13 +72,13 @@ class SpaceGuard:
         self._size_compactions(free_bytes)
         needed = self.compaction_bytes() if free_bytes < PLENTY_BYTES else 0
         left = free_bytes - needed
-        # Readers keep the input files of a compaction, and the next compaction may start before the
-        # next check. Both must fit.
+        # Readers keep the input files of a compaction on disk, and the next compaction may start
+        # before the next check. With readers, two compactions must therefore fit.
         self.is_paused = left <= (needed if has_readers else 0)
         if free_bytes < PLENTY_BYTES:
             # Memtables need space twice: for a flush and for a compaction. `needed` already
-            # includes `flush_bytes`. Count their full size, so that the result does not fall when
-            # holding ends.
+            # includes `flush_bytes`. Count the full size of the memtables, so that the result does
+            # not fall when holding ends.
             left -= 2 * self._number("cur-size-all-mem-tables") - self.flush_bytes()
         is_low = left < 2 * self._config.disk_reserve_bytes
         self._change(
@@ -97,23 +102,26 @@ class SpaceGuard:
         )
 
     def hold(self, is_holding: bool) -> None:
-        """Start or end holding. A start disables RocksDB's flushes from the next memtable on."""
+        """Start or end holding. A start disables automatic flushes, except for the current
+        memtable.
+        """
         self._held = {}
         self._key_bytes = 0
         self._value_bytes = 0
         self._earlier_bytes = self._number("cur-size-all-mem-tables")
         self.is_holding = is_holding
         if is_holding:
-            self._limit_memtable(False)
+            self._limit_memtable(is_limited=False)
 
     def resume_flushes(self, usable_bytes: int) -> bool:
         """Enable RocksDB's flushes if that is safe. Return whether the caller must flush."""
         if self.is_holding or self._is_memtable_limited:
             return False
-        # A compaction that ends restores the memtable limit from its start, which would flush held
-        # rows. The limit therefore stays off while the next write could start holding again.
+        # When a compaction ends, RocksDB restores the memtable limit that applied when it started,
+        # which would flush held rows. The limit therefore stays off while the next write could
+        # start holding again.
         if usable_bytes >= self._config.disk_reserve_bytes + RESUME_MARGIN_BYTES:
-            self._limit_memtable(True)
+            self._limit_memtable(is_limited=True)
             return False
         return self._number("cur-size-active-mem-table") >= self._config.memtable_bytes
 
@@ -161,7 +169,9 @@ class SpaceGuard:
         return min(size, counted) if self.is_holding else size
 
     def held_bytes(self) -> int:
-        """Return ``flush_bytes`` while holding, else 0, because ``adjust`` has left that space."""
+        """Return ``flush_bytes`` while holding. Otherwise return 0, because ``adjust`` has already
+        reserved the space for a flush.
+        """
         return self.flush_bytes() if self.is_holding else 0
 
     def compaction_bytes(self, *, is_split: bool = False) -> int:

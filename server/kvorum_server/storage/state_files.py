@@ -1,7 +1,8 @@
 """Reads the files of a closed RocksDB database without changing them, and repairs its MANIFEST.
 
 RocksDB and its binding create files even in read-only mode, and in normal mode delete the tables
-that the MANIFEST does not list. A database that may be corrupt is therefore opened in a mirror.
+that the MANIFEST does not list. A database that may be corrupt is therefore opened in a *mirror*: a
+temporary directory with symbolic links to its files.
 """
 
 import struct
@@ -46,7 +47,7 @@ def mirrored(directory: Path, scratch: Path | None = None) -> Iterator[RocksEngi
 def mirrored_with_repairs(directory: Path, scratch: Path | None = None) -> Iterator[RocksEngine]:
     """Like `mirrored`, but as if `repair` had been called.
 
-    That may yield an earlier state of the database. The caller must compare it with the log.
+    The repairs may restore an earlier state, so the caller must compare the state with the log.
     """
     with _opened_mirror(directory, scratch, _repairs(directory, scratch)) as engine:
         yield engine

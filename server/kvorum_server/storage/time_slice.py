@@ -9,7 +9,9 @@ from typing import Final
 
 SLICE_SECONDS: Final = 0.01
 SHORT_SLICE_SECONDS: Final = 0.0001
-"""The shortest step of a scan. Other requests need several turns, and each waits for a step."""
+"""The shortest time slice of a scan. Another request needs several turns, and is delayed by one
+slice in each of them.
+"""
 
 
 def stopped_clock() -> float:

@@ -4,7 +4,8 @@ All replicas of a node share one log, so one fdatasync covers the new records of
 The log is replayed only at startup; ``retained_log.py`` reads entries for lagging followers.
 
 This module writes the log. ``record.py`` defines the records, ``segment.py`` the file format,
-``log_state.py`` the resulting state, and ``recovery.py`` reads the log and detects corruption.
+and ``log_state.py`` the resulting metadata, called the *live state*. ``recovery.py`` reads the log
+and detects corruption.
 """
 
 import contextlib
@@ -106,12 +107,14 @@ class WriteAheadLog:
         self._end = found.end
         self._durable = found.end
         self._durable_boot = found.state.boot
+        """The number of the node's starts as of the last sync, which ``_extent`` records."""
         self._extent = Extent(disk)
         self._claim = found.claim
         """The highest claim written. Invariant: ``_claim <= _durable <= _end``."""
         self._records_end = found.end
         """The end of the last write that has records."""
         self._unsynced: list[SegmentFile] = []
+        """The segments that were written since the last sync. They stay open until the next one."""
         self._syncing = False
         self._failed = False
         self._rewrite_did_not_fit = False
@@ -140,7 +143,7 @@ class WriteAheadLog:
             replicas = found.recovered_replicas()
             log = cls(disk, segment_bytes, found)
             opened.callback(log.close)
-            if not fresh:
+            if not fresh:  # a new log has already counted its first start
                 log.append([NodeIdentity(log._state.identity, log._state.boot + 1)])
             log.sync()
             log._write_extent()
@@ -254,10 +257,11 @@ class WriteAheadLog:
         return SegmentCheck(partial(self._disk.open, segment_name(number)), number, end)
 
     def supersede(self, number: int, logs: Mapping[GroupId, tuple[Entry, ...]]) -> bool:
-        """Append `logs` again, so that the next sync deletes the segments up to `number`.
+        """Append the entries in `logs` again, so that the next sync deletes the segments up to
+        `number`.
 
-        Return False if `logs` are not exactly this log's live entries. Raise NoSpaceLeft as
-        ``append`` does.
+        Return False unless `logs` has exactly the uncompacted entries of each group. Raise
+        NoSpaceLeft as ``append`` does.
         """
         self._check_usable()
         records: list[Record] = []
@@ -269,7 +273,7 @@ class WriteAheadLog:
             if entries:
                 records += self._state.rewrite_records(group, entries)
         if self._end.segment == number:
-            self._start_segment(0)
+            self._start_segment(size=0)  # the newest segment is never deleted
         if records:
             self._append(records)
         return True
@@ -426,6 +430,7 @@ class WriteAheadLog:
                 self._disk.remove(temporary)
             raise
         try:
+            # On a full disk, the file keeps a lower number, which only weakens the check.
             self._extent.write(self._durable_boot, number)
         except BaseException:
             made.file.close()
