@@ -1,7 +1,7 @@
 """Decides whether a client may call a method when authentication is enabled.
 
 The table ``REQUIREMENTS`` lists the permission that each method or HTTP path requires. The same
-table applies to gRPC, HTTP and kvorum's own TCP protocol. A test compares it with the table in
+table applies to gRPC, HTTP and the frame protocol. A test compares it with the table in
 ``docs/operate/security.md``.
 
 A call can carry many requests, such as reads and writes of keys. ``multigroup/access.py`` checks
@@ -93,6 +93,7 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
 }
 """Maps each RPC method or HTTP path to the login or permission that a caller needs.
 
+A string names a *capability*: a permission that concerns the cluster instead of keys.
 ``Service/*`` matches all methods of a service, and ``/v1/kv/*`` matches the URL of any stored key.
 ``/`` matches the dashboard's static files, which contain no cluster data. gRPC reflection
 is public because it exposes only the public schema, and grpcurl calls it before logging in.
@@ -157,8 +158,10 @@ class CallGuard:
         self._write_audit = write_audit
 
     def accounts_version(self) -> object:
-        """Return a value whose change invalidates cached decisions. It changes with users and
-        roles, when they become too stale, and with each second of log time, by which tokens expire.
+        """Return a value whose change invalidates cached decisions.
+
+        It changes when users or roles change, or when this node's copy of them becomes stale. It
+        also changes with each second of log time, because tokens expire in log time.
         """
         access = self._access
         return access.version, access.log_time // 1000
@@ -180,7 +183,9 @@ class CallGuard:
         return self._access.issue(identity, INTERNAL_TOKEN_SECONDS)
 
     def denial(self, identity: Identity | None, capability: Capability) -> str | None:
-        """Return an error message if `identity` lacks `capability`. Nothing is audited."""
+        """Return an error message if `identity` is known to lack `capability`. Nothing is
+        audited.
+        """
         permissions = self._access.known_permissions(identity)
         error = None if permissions is None else authorize_capability(permissions, capability)
         return None if error is None else error.message
@@ -226,9 +231,11 @@ class CallGuard:
             reason = f"no permission allows {shorten(method)!r} while auth is enabled"
             self.audit_rejection(caller, method, reason)
             return Error(code=PERMISSION_DENIED, message=reason)
+        if isinstance(required, NoLogin):
+            return None  # `TlsPolicy` checks NODE_CERTIFICATE
         # A node reads the status of others, also before it joins their cluster.
         node = caller.names.node if required == "status" or method in ETCD_HEALTH_METHODS else ""
-        if isinstance(required, NoLogin) or (node and not self._access.is_removed_node(node)):
+        if node and not self._access.is_removed_node(node):
             return None
         may_renew = is_renewable(caller.token)
         identity = self._access.identify(
@@ -244,9 +251,10 @@ class CallGuard:
         else:
             error = self._access.check_capability(identity, required)
             if may_renew and error is None and identity is not None:
-                self._access.used_tokens.add(caller.token)
+                self._access.used_tokens.add(caller.token)  # schedules its renewal
             user = caller.names.user if identity is None else identity.name
-        if error is not None or (required in ("members", "backup") and not is_recheck):
+        audits_success = required in ("members", "backup") and not is_recheck
+        if error is not None or audits_success:
             self._write_audit(
                 user=user,
                 address=caller.address,

@@ -141,13 +141,13 @@ class Connection:
 
     def ended(self) -> None:
         """Stop counting this closed connection against the node's limits. Idempotent."""
-        self._mark_authenticated()
+        self._mark_authenticated()  # cancels the timeout permanently
         self._unauthenticated.leave(self._entry)
         self._on_end(self)
 
 
 class TrackedProtocol(asyncio.Protocol):
-    """Wraps an asyncio protocol, and reports the loss of its transport to ``connection``."""
+    """Wraps an HTTP/1.1 protocol, and reports the loss of its transport to ``connection``."""
 
     connection: Connection
 

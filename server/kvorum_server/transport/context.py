@@ -1,6 +1,6 @@
 """The interface through which a request handler reads and writes the messages of an RPC.
 
-The interface is the same for gRPC and for kvorum's own binary protocol, so one handler serves both.
+The interface is the same for gRPC and for the frame protocol, so one handler serves both.
 Messages are passed as bytes, and every RPC ends with a gRPC status. After a disconnect, ``write``
 raises ``StreamBroken``, and ``read`` may raise it too.
 """

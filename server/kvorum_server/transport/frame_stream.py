@@ -26,6 +26,7 @@ class QueuedStream(ABC, Generic[Item]):
         self._items: list[Item] = []
         self._is_write_requested = False
         self.waiting_bytes = 0
+        """The approximate size of the queued items."""
         self.is_closed = False
         """Whether new items are dropped. Queued items are still written."""
         self.wake: Callable[[], None] = _no_driver
@@ -47,7 +48,7 @@ class QueuedStream(ABC, Generic[Item]):
             self.wake()
 
     def detach(self) -> None:
-        """Forget the writer, which would form a reference cycle with this stream."""
+        """Forget the driver, which would form a reference cycle with this stream."""
         self.wake = _no_driver
 
     def close(self) -> None:

@@ -108,6 +108,8 @@ class FrameServer:
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> Stream:
         """Start serving a connection. `rest` holds the bytes received after `opening`."""
+        # The first frame is incomplete only if the call will be rejected, possibly because that
+        # frame exceeds MESSAGE_BYTES_MAX. The stream then needs the same limit.
         is_complete = _is_complete(rest)
         if is_complete:
             connection.cancel_timeout()
@@ -126,13 +128,14 @@ class FrameServer:
         received the end of the response.
         """
         caller = connection.calls(opening.token)
-        recheck = partial(self._authorize, opening.method, caller, True)
+        recheck = partial(self._authorize, opening.method, caller, True)  # True is `is_recheck`
         call = FramedCall(stream, caller, partial(connection.served, opening.method), recheck)
         try:
             with contextlib.suppress(Aborted, StreamBroken):
                 if reason := connection.check_tls(opening.method):
                     await call.abort(Status.UNAUTHENTICATED, reason)
-                # A newer client relies on UNIMPLEMENTED to detect a missing method.
+                # An unknown method skips authorization, because a newer client relies on
+                # UNIMPLEMENTED to detect it.
                 is_known = opening.method in self.handlers
                 if is_known and (error := self._authorize(opening.method, call.caller)):
                     await call.abort(status_of(error), error.message)

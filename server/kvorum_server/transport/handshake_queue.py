@@ -26,6 +26,7 @@ class HandshakeQueue:
         self._nodes: Waiting = {}
         self._clients: Waiting = {}
         self._turns: dict[socket.socket, tuple[Waiting, str, asyncio.Future[bool]]] = {}
+        """Each socket's queue, its source network, and the future that :meth:`add` returned."""
         self._is_scheduled = False
 
     def add(self, accepted: socket.socket, network: str, hello: bytes) -> "asyncio.Future[bool]":
@@ -33,7 +34,7 @@ class HandshakeQueue:
         start, or False if the connection has ended.
         """
         waiting = self._nodes if NODE_MARKER.encode() in hello else self._clients
-        waiting[network] = waiting.pop(network, {})
+        waiting[network] = waiting.pop(network, {})  # moves the network to the end
         waiting[network][accepted] = None
         turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._turns[accepted] = waiting, network, turn

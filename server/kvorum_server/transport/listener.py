@@ -1,11 +1,11 @@
 """The node's listener, which serves three protocols on one address, with or without TLS.
 
-The protocols are kvorum's own binary protocol (``framed_calls.py``), HTTP/1.1, and HTTP/2 with gRPC
+The protocols are kvorum's own frame protocol (``framed_calls.py``), HTTP/1.1, and HTTP/2 with gRPC
 (``http2``). The listener accepts a connection, performs the TLS handshake if the client starts one,
-and detects the protocol from the first bytes (``protocol_detector.py``). The binary protocol and
+and detects the protocol from the first bytes (``protocol_detector.py``). The frame protocol and
 gRPC share the same request handlers and status codes.
 
-``connection.py`` and ``unauthenticated.py`` limit connections that have not yet sent a request.
+``connection.py`` and ``unauthenticated.py`` limit the connections that are not authenticated yet.
 """
 
 import asyncio
@@ -99,7 +99,7 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._unauthenticated = unauthenticated
         self.unfreed: WeakSet[object] = WeakSet()
-        """The closed connections and their protocols that are still in memory."""
+        """The closed connections and their protocols that await the garbage collector."""
 
     async def start(self, address: str) -> None:
         """Start accepting connections. Raise PortInUse if `address` cannot be bound."""
@@ -165,7 +165,7 @@ class Listener:
     # --- Accepting ---
 
     def _accept_from(self, listening: socket.socket) -> None:
-        if listening in self._sockets:
+        if listening in self._sockets:  # it may have been closed during the retry delay
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
     def _accept(self, listening: socket.socket) -> None:
@@ -261,9 +261,10 @@ class Listener:
         protocol = TrackedProtocol(self._http())
         protocol.connection = connection
         transport.set_protocol(protocol)
-        if not self._sockets:
+        if not self._sockets:  # the node is shutting down
             transport.abort()
         elif not connection.caller.is_encrypted and (reason := connection.check_tls("/")):
+            # Over TLS, the policy depends on the path, so the HTTP server checks each request.
             transport.write(HTTP_BAD_REQUEST.format(length=len(reason) + 1, line=reason).encode())
             transport.close()
         else:

@@ -17,7 +17,7 @@ STREAMS_DEFAULT_MAX = 32_768
 """Bounds the memory of client streams where the limit on open files is very high."""
 LIMIT_ADVISED = 4096
 FALLBACK_LIMIT = 10_240
-"""The soft limit to set where the hard limit cannot be used. macOS reports that as unlimited."""
+"""The soft limit to set if the hard limit cannot be used, as on macOS, where it is unlimited."""
 
 
 def raise_open_file_limit() -> None:

@@ -103,7 +103,8 @@ class ProtocolDetector(asyncio.Protocol):
                 self._route_http()
                 return
             end = first.find(b"\n")
-            if end > OPENING_BYTES_MAX or (end < 0 and len(first) > OPENING_BYTES_MAX):
+            line_bytes = len(first) if end < 0 else end
+            if line_bytes > OPENING_BYTES_MAX:
                 self._transport.abort()
                 return
             if end < 0:
@@ -139,7 +140,7 @@ class ProtocolDetector(asyncio.Protocol):
     def _route_http(self) -> None:
         """Pass the connection to the HTTP/1.1 or HTTP/2 server, once its first bytes show which."""
         first = bytes(self._first)
-        if first.startswith(TLS_HANDSHAKE):
+        if first.startswith(TLS_HANDSHAKE):  # with TLS enabled, the listener would handle it
             self._transport.write(ANSWER)  # a TLS client rejects this as an invalid handshake
             self._transport.close()
         elif first.startswith(HTTP_METHODS):
@@ -149,6 +150,7 @@ class ProtocolDetector(asyncio.Protocol):
         elif not any(method.startswith(first) for method in HTTP_METHODS):
             self._detach()
             self._routes.serve_http2(self._connection, self._transport, first)
+        # Otherwise the next bytes may still complete an HTTP/1.1 method.
 
     def _detach(self) -> None:
         if not self.lost.done():

@@ -44,7 +44,7 @@ class Wakeup:
 
     def _wake(self) -> None:
         if self._waiting is None or self._waiting.done() or self._is_scheduled:
-            return
+            return  # a write is running or scheduled, and will include the new item
         if self._transport is None:
             self._waiting.set_result(None)
         elif not self._stream.batches_writes:
@@ -112,7 +112,7 @@ async def drive(
     try:
         await wait_for_any(reader, writer)
         if reader.done() and _error_of(reader) is None:
-            await asyncio.wait((writer,))
+            await asyncio.wait((writer,))  # after a half-close, the queued items are still written
     finally:
         if direct is not None:
             direct.deliver_to(None)

@@ -1,9 +1,11 @@
 """Limits the memory of unauthenticated connections. This module performs no I/O.
 
-A connection is unauthenticated until a handler accepts its first complete request. At a limit, the
-oldest connection from the source (IPv4 address or IPv6 /64) with the most connections is closed. At
-the limit on buffered bytes, the largest connection from the source with the most bytes is closed
-instead. A flood from one source therefore does not lock out other clients.
+A connection is unauthenticated until a handler accepts a complete request for a method that is not
+public. A client's connection remains so if the descriptors for clients are used up.
+
+At a limit, the oldest connection from the source (IPv4 address or IPv6 /64) with the most
+connections is closed. At the limit on buffered bytes, the largest connection from the source with
+the most bytes is closed instead. A flood from one source therefore does not lock out other clients.
 
 This module also limits the file descriptors of all incoming connections, authenticated or not, so
 that enough remain for the node's write-ahead log files.
@@ -16,8 +18,8 @@ from dataclasses import dataclass
 from kvorum_server.transport.rejections import Limit, Rejections
 
 UNAUTHENTICATED_MAX = 256
-"""The file descriptors reserved for unauthenticated connections, and the maximum number of those
-that use HTTP/1.1, whose server has few slots.
+"""The number of file descriptors reserved for unauthenticated connections. It also limits the
+unauthenticated HTTP/1.1 connections, because the HTTP server has few slots.
 """
 UNAUTHENTICATED_BYTES_MAX = 64 << 20
 """The limit on the buffered bytes of first requests."""
@@ -45,6 +47,7 @@ class UnauthenticatedConnection:
     """The bytes of the first request that are in memory."""
     overhead_bytes: int = PLAIN_OVERHEAD_BYTES
     files: int = 1
+    """The number of file descriptors, which is 0 once the connection is no longer counted."""
 
 
 class _BySource:

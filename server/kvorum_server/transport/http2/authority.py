@@ -55,6 +55,7 @@ class AuthorityRepair:
                 if end > len(buffer):
                     break
                 was_invalid = _repair(buffer, start, end)
+                # The first request decides. After an invalid one, all others are checked.
                 self.is_needed = was_invalid or not self._is_first_request
                 self._is_first_request = False
             start = end

@@ -18,7 +18,7 @@ INFLATED_BYTES_PER_TICK: Final = 2 * MESSAGE_BYTES_MAX
 FREE_INFLATION_FACTOR: Final = 16
 """A request with at most this compression ratio is exempt from INFLATED_BYTES_PER_TICK."""
 FREE_INFLATED_BYTES: Final = 64 << 10
-"""So is a request with at most this decompressed size."""
+"""A request with at most this decompressed size is also exempt."""
 INFLATION_FACTOR_MAX: Final = 1032
 """The highest possible ratio of decompressed size to compressed size in the deflate format."""
 
@@ -91,7 +91,7 @@ class ReplyBudget:
     - Above twice the limit, the server closes the connection that has the most unsent bytes.
 
     `bytes_max` is the node's memory for unsent replies in all protocols. ``limit`` is at most half
-    of `bytes_max`, and shrinks when other protocols use that memory.
+    of `bytes_max`, and shrinks to as little as an eighth when other protocols use that memory.
     """
 
     def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:
@@ -101,6 +101,7 @@ class ReplyBudget:
         self.unsent_bytes = 0
         """The unsent bytes of all HTTP/2 connections."""
         self.backlogged_connections = 0
+        """The number of connections that had unsent bytes after their last write."""
 
     def set_frame_bytes(self, frame_bytes: int) -> None:
         """Adapt ``limit`` to `frame_bytes`, the unsent replies of the frame protocol."""

@@ -1,4 +1,7 @@
-"""One call on an HTTP/2 connection: its request messages, its response and its memory."""
+"""One call on an HTTP/2 connection: its request messages, its response and its memory.
+
+The *engine* here is the HTTP/2 library (``engine.py``).
+"""
 
 from collections.abc import Callable
 from typing import Final, Protocol
@@ -102,6 +105,7 @@ class Call:
         self.is_rejected = False
         """Whether the handler discards the request message."""
         self.kind = UNARY
+        """How the request is delivered: UNARY, UNARY_OPEN, STREAMING or PLAIN."""
         self.deadline = NEVER
         self.encoding = b""
         self.pinned_bytes = 0
@@ -115,6 +119,7 @@ class Call:
         self.received_at = context.now
         self._buffer: bytearray | None = None
         self._held_bytes = 0
+        """The memory that :meth:`account` has last reported."""
         self._unacknowledged_bytes = 0
         self._is_paused = False
         self._has_sent_headers = False
@@ -129,8 +134,10 @@ class Call:
             self._unacknowledged_bytes += size
         elif size:
             self._acknowledge(size)
-        if self.handler is None or (self.has_request and self.kind != STREAMING):
+        is_surplus = self.has_request and self.kind != STREAMING
+        if self.handler is None or is_surplus:
             return
+        # The common case needs no buffer.
         if is_last and self._buffer is None and self.kind == UNARY and _is_one_message(data):
             self._pass_to_handler(data[PREFIX_BYTES:])
             return
@@ -199,7 +206,8 @@ class Call:
                 "this gRPC method needs exactly one request message, but the client sent none or "
                 "several",
             )
-        is_complete = self.is_half_closed or (self.kind == UNARY_OPEN and end == len(buffer))
+        is_ready_early = self.kind == UNARY_OPEN and end == len(buffer)
+        is_complete = self.is_half_closed or is_ready_early
         if not is_complete or self.handler is None:
             return
         if end > len(buffer):
@@ -223,6 +231,7 @@ class Call:
             self.handler.received(message)
 
     def _take_message(self, buffer: bytearray, end: int) -> bytes:
+        # The message of a rejected call is discarded, so it is not worth decompressing.
         is_compressed = buffer[0] != 0 and not self.is_rejected
         message = bytes(memoryview(buffer)[PREFIX_BYTES:end])
         del buffer[:end]
@@ -278,7 +287,9 @@ class Call:
     def can_respond(self, size: int) -> bool:
         """Return whether the connection has capacity for a unary response of `size` bytes."""
         outbox = self._context.outbox
-        return outbox.admits(size) or (size <= SMALL_REPLY_BYTES and outbox.has_headroom())
+        if outbox.admits(size):
+            return True
+        return size <= SMALL_REPLY_BYTES and outbox.has_headroom()
 
     def can_send(self, size: int) -> bool:
         """Return whether the limits on unsent data allow a message of `size` bytes."""
@@ -377,7 +388,7 @@ class Call:
             is_too_large = error.metadata == too_large().metadata
             self.finish_with([(b":status", b"413" if is_too_large else b"503")])
         else:
-            self.reset(ENHANCE_YOUR_CALM)
+            self.reset(ENHANCE_YOUR_CALM)  # also cancels the handler
             return
         if handler is not None:
             handler.cancelled()
@@ -396,7 +407,7 @@ class Call:
         """Handle the close of the stream or connection, which cancels a running handler."""
         if not self.is_over:
             self._cancel()
-        self._context.unsent_responses -= 1
+        self._context.unsent_responses -= 1  # `_end` has counted this call
 
     def start_counting(self, counts: CallCounts | None) -> None:
         """Record this call in `counts`, if its method has any."""
@@ -428,9 +439,9 @@ class Call:
         if not self.is_half_closed:
             context.half_open.append(self)
         if self._held_bytes:
-            self.account()
+            self.account()  # releases the memory, because the call is over
         if self._is_paused:
-            self.resume_reading()
+            self.resume_reading()  # returns the withheld flow control window
 
 
 def _is_one_message(data: bytes) -> bool:

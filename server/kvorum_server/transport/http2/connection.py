@@ -40,8 +40,8 @@ TICK_SECONDS: Final = 0.25
 STALL_TICKS: Final = 4
 """Ticks between checks for replies that the client does not read."""
 STALL_CHECKS_MAX: Final = 5
-"""The checks, one per second, after which an unread response is reset if the node is short of
-memory for responses.
+"""The number of checks, one per second, after which an unread response is reset if the node is
+short of memory for responses.
 """
 PENALTY_TICKS: Final = 240
 """How long a connection has a stricter limit for large responses after an unread one was reset."""
@@ -86,6 +86,8 @@ class Http2Connection:
         """The response body bytes sent since the last check for stalls."""
         self._stuck_checks = self._penalty_ends_at_tick = 0
         self._is_transport_full = False
+        # The notice is the first GOAWAY of a shutdown, and `_has_sent_goaway` refers to the final
+        # one.
         self._needs_shutdown_ping = self._has_sent_notice = self._has_sent_goaway = False
 
     # --- Input ---
@@ -128,7 +130,7 @@ class Http2Connection:
             elif isinstance(event, WindowUpdated):
                 self.outbox.window_opened(event.stream_id, event.increment)
             elif isinstance(event, TrailersReceived):
-                calls[event.stream_id].receive(b"", True)
+                calls[event.stream_id].receive(b"", is_last=True)
             elif isinstance(event, SettingsReceived):
                 self.outbox.windows_changed()
             elif isinstance(event, PingAcknowledged):
@@ -151,7 +153,7 @@ class Http2Connection:
         except BadRequest as error:
             call.fail(error)
         if call.is_half_closed:
-            call.receive(b"", True)
+            call.receive(b"", is_last=True)
         return call
 
     # --- Output ---
@@ -176,7 +178,7 @@ class Http2Connection:
         data = self._engine.data_to_send(WRITE_BYTES_MAX)
         if data:
             self._sent_bytes += queued - self._engine.queued_body_size()
-            self._handle_events([])
+            self._handle_events([])  # sending can close streams
         return data
 
     def _queue_follow_ups(self) -> bool:
@@ -236,6 +238,7 @@ class Http2Connection:
             self._end_stalled_calls()
 
     def _end_overdue_calls(self, now: float) -> None:
+        # `_queue_follow_ups` drops the calls whose response is still unsent, so list them again.
         self._context.half_open.clear()
         for call in self._calls.values():
             if call.is_over:
@@ -249,8 +252,8 @@ class Http2Connection:
                 call.fail(BadRequest(Status.DEADLINE_EXCEEDED, message, "DEADLINE_EXCEEDED"))
 
     def _end_stalled_calls(self) -> None:
-        """If the node's memory for replies is exhausted, reset the calls that were not read since
-        the previous run, and close the connection if it has stalled too.
+        """If the node's memory for replies is exhausted, reset the calls that were not read for
+        more than STALL_CHECKS_MAX checks, and close the connection if it has stalled too.
         """
         outbox = self.outbox
         stalled = outbox.find_stalled(self._calls, STALL_CHECKS_MAX)
@@ -269,6 +272,7 @@ class Http2Connection:
                 # The socket still accepts data, so only those streams were stuck.
                 self._stuck_checks = 0
             elif self._stuck_checks > STALL_CHECKS_MAX + 1:
+                # This is one check later than for the streams, whose reset may be enough.
                 self._break()
         outbox.is_penalized = self._ticks < self._penalty_ends_at_tick
 
@@ -300,9 +304,10 @@ class Http2Connection:
         """Whether the connection is closed, or has sent its final GOAWAY and has only bidirectional
         streams, which may stay open indefinitely.
         """
-        return self.is_closed or (
-            self._has_sent_goaway and all(call.kind == STREAMING for call in self._calls.values())
-        )
+        if self.is_closed:
+            return True
+        calls = self._calls.values()
+        return self._has_sent_goaway and all(call.kind == STREAMING for call in calls)
 
     def _break(self) -> None:
         self.is_closed = self.is_broken = True
@@ -313,4 +318,4 @@ class Http2Connection:
         calls, self._calls = self._calls, {}
         for call in calls.values():
             call.closed()
-        self.outbox.flushed(0)
+        self.outbox.flushed(0)  # removes the unsent bytes from the node's budget

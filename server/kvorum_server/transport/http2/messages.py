@@ -13,7 +13,7 @@ PREFIX_BYTES: Final = 5
 PREFIX: Final = struct.Struct(">BI")
 """Precedes each message: whether it is compressed, and its length."""
 
-# Other nodes may send larger messages than clients, so the value is chosen for those.
+# This exceeds the limit for clients, because other nodes may send larger messages.
 MESSAGE_BYTES_MAX: Final = 16 << 20
 """The maximum size in bytes of a received gRPC message, both before and after decompression."""
 
@@ -105,6 +105,7 @@ def decompress(data: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
         # In steps, because zlib copies the remaining input at the end of each member.
         for start in range(0, len(data), INFLATE_STEP_BYTES):
             inflater.feed(data[start : start + INFLATE_STEP_BYTES])
+            # One byte more than the limit shows that the message exceeds it.
             while part := inflater.read(bytes_max + 1 - len(message)):
                 message += part
                 if len(message) > bytes_max:

@@ -1,6 +1,6 @@
 """Limits the memory that the unsent replies of one HTTP/2 connection use.
 
-The HTTP/2 library queues any amount of data. A sender must therefore check
+The HTTP/2 library (the *engine*) queues any amount of data. A sender must therefore check
 :meth:`Outbox.has_capacity` first, and wait if there is no capacity.
 
 Unsent bytes are limited per stream, per connection and per node. A stream whose client has stopped
@@ -32,6 +32,7 @@ class Outbox:
         self._budget = budget
         self._wake = wake
         self.is_flush_due = False
+        """Whether a write to the socket is already scheduled."""
         self.unsent_bytes = 0
         self.is_penalized = False
         """Whether a call was recently reset because the client stopped reading. The connection then
@@ -43,7 +44,7 @@ class Outbox:
         self._blocked: dict[int, int] = {}
         """Likewise, for the streams that wait for a larger flow control window."""
         self._unread_checks: dict[int, int] = {}
-        """For each stream, the number of consecutive checks that found it blocked."""
+        """For each stream, how many :meth:`find_stalled` checks in a row found it blocked."""
         self._stalled: dict[int, int] = {}
         """The unsent bytes of each stream that two consecutive checks found blocked."""
         self._stalled_bytes = 0
@@ -73,10 +74,10 @@ class Outbox:
 
     def admits(self, size: int) -> bool:
         """Return whether the connection's and the node's limits allow a message of `size` bytes."""
-        return self._budget.is_within_share(self.unsent_bytes - self._stalled_bytes) and (
-            size <= SMALL_REPLY_BYTES
-            or self._budget.admits_large_reply(self.unsent_bytes, self.is_penalized)
-        )
+        if not self._budget.is_within_share(self.unsent_bytes - self._stalled_bytes):
+            return False
+        is_small = size <= SMALL_REPLY_BYTES
+        return is_small or self._budget.admits_large_reply(self.unsent_bytes, self.is_penalized)
 
     def has_headroom(self) -> bool:
         """Return whether the limits allow another small response.
@@ -108,6 +109,7 @@ class Outbox:
             if not budget.is_within_share(planned - self._stalled_bytes):
                 break
             if self._engine.queued_body_size(stream_id) > STREAM_BYTES_MAX:
+                # With an open window, a later write drains the queue, so the stream keeps waiting.
                 if self._is_window_closed(stream_id):
                     blocked.append(stream_id)
             elif size <= SMALL_REPLY_BYTES or budget.admits_large_reply(planned, self.is_penalized):
@@ -140,7 +142,7 @@ class Outbox:
     def forget(self, stream_id: int) -> None:
         """Stop tracking the closed stream `stream_id`."""
         if self._waiting or self._blocked or self._unread_checks:
-            self.window_opened(stream_id, PROGRESS_BYTES_MIN)
+            self.window_opened(stream_id, PROGRESS_BYTES_MIN)  # clears its stall and block
             self._waiting.pop(stream_id, None)
 
     def find_stalled(self, stream_ids: Iterable[int], checks: int) -> list[int]:

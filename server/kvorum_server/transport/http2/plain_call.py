@@ -170,6 +170,7 @@ class PlainCall(asyncio.Transport):
                 self._response_head = head
                 return
             self._response_head = None
+            # The size of the body is unknown, so check only whether the limits are reached.
             if not self._call.can_respond(0):
                 self._call.fail(overloaded("unread responses"))
             self._call.send_headers(response_headers(head))
@@ -201,6 +202,7 @@ class PlainCall(asyncio.Transport):
         if self._protocol is None:
             self._queue.remove(self)
         else:
+            # Like any asyncio transport, report the loss only after the current call has returned.
             loop = asyncio.get_running_loop()
             loop.call_soon(self._protocol.connection_lost, None)
             loop.call_soon(self._queue.remove, self)

@@ -155,7 +155,7 @@ class Router:
             call.account()
 
     def _route_plain(self, call: Call, path: bytes, fields: HeaderFields) -> None:
-        if path in self._methods:
+        if path in self._methods:  # a gRPC method, but with another content type
             call.finish_with([(b":status", b"415")])
             return
         call.kind = PLAIN
@@ -211,10 +211,11 @@ class Router:
         self, method: Method, name: str, caller: RemoteCaller, version: object, call: Call
     ) -> None:
         """End `call` if `caller` has lost its access since the accounts had `version`."""
+        # The last argument of `_authorize` is `is_recheck`.
         error = None if version == self._accounts_version else self._authorize(name, caller, True)
         if error is not None:
             ending = None if method.explain is None else method.explain(error, caller)
-            Rejection(call, error, ending).half_closed()
+            Rejection(call, error, ending).half_closed()  # sends the error immediately
 
 
 def _reject_headers(call: Call, size: int, is_grpc: bool) -> None:

@@ -145,6 +145,7 @@ class Http2Protocol(asyncio.Protocol):
         )
         self._transport = transport
         self._is_full = False
+        """Whether the transport's write buffer is full."""
         self._linger: asyncio.TimerHandle | None = None
         self.lost: asyncio.Future[None] = self._loop.create_future()
 

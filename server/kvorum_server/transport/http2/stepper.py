@@ -39,7 +39,7 @@ class Pending:
     def __await__(self) -> Generator[Any, None, None]:
         if self.is_done:
             return
-        if _steppers:
+        if _steppers:  # a stepped coroutine is awaiting this, not a task
             yield self
             return
         self._future = asyncio.get_running_loop().create_future()
@@ -93,7 +93,7 @@ class Stepper:
             # A future sets this flag when it is awaited, and expects its task to clear it.
             awaited._asyncio_future_blocking = False
             awaited.add_done_callback(self.step)
-        if self._must_cancel:
+        if self._must_cancel:  # `cancel` was called during this step
             self.cancel()
 
     def cancel(self) -> None:

@@ -60,7 +60,7 @@ class Tasks:
 
 class TaskCall:
     """A gRPC call that is served by a coroutine. The coroutine starts when the first request
-    message arrives, and is cancelled if the call is cancelled.
+    message or the half-close arrives, and is cancelled if the call is cancelled.
 
     At most one request message is buffered for the coroutine. HTTP/2 flow control holds back
     further messages until the coroutine has read that message. If `is_stepped`, the coroutine runs
@@ -109,7 +109,8 @@ class TaskCall:
 
     def _take(self, message: bytes) -> bytes:
         self._message = None
-        # A handler keeps its only request until the call ends, which may take days for a watch.
+        # Only a streaming call releases the memory here. The handler of another call keeps its only
+        # request until the call ends, which may take days for a watch.
         if self.call.kind == STREAMING and len(message) > UNCOUNTED_MESSAGE_BYTES:
             self.call.pin(-len(message))
         return message
@@ -143,6 +144,7 @@ class TaskCall:
 
     def can_send(self, size: int) -> bool:
         """Return whether the limits on unsent data allow a message of `size` bytes."""
+        # The single response of such a call may exceed the connection's share if it is small.
         if self._is_stepped and self.call.kind == UNARY and self.call.can_respond(size):
             return True
         return self.call.can_send(size)
