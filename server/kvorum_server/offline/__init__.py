@@ -6,8 +6,7 @@ have written.
 
 An error that an operator can fix is printed as one line on standard error. The exit code is 2 for
 an invalid option and 1 otherwise. ``verify`` is the exception: it exits with 1 for corruption and
-with 2 whenever it could not run the check. Machine-readable output is one JSON object per line on
-standard output.
+with 2 whenever it could not run the check. Machine-readable output is JSON on standard output.
 """
 
 import argparse

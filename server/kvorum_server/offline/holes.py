@@ -37,7 +37,7 @@ def readable_rows(
             resume = _end_of_hole(rows, start, end)
         if holes and holes[-1].end == start:
             holes[-1] = Hole(holes[-1].start, resume)
-        elif resume > start:
+        elif resume > start:  # otherwise the error did not recur, and the scan is retried
             holes.append(Hole(start, resume))
         start = resume
 

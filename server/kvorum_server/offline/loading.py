@@ -84,7 +84,7 @@ class BackupLoader:
         self._bump = revision_bump
         self._revision_min = revision_min
         self._report = report
-        self._partitions = len(groups) - 1
+        self._partitions = len(groups) - 1  # the catalog is not a partition
         self._has_same_partitions = self._partitions == reader.header.partitions
         self._unflushed_bytes = 0
         self._small_rows: dict[bytes, bytes | None] = {}
@@ -144,7 +144,7 @@ class BackupLoader:
         self._old_leases = {}
 
     def _read_leases(self, saved: BackupGroup, block: LeasesBlock) -> None:
-        # A higher number would be assigned to a new user, who must not inherit the lease.
+        # An owner number above `_last_user` will go to a new user, who must not inherit the lease.
         leases = [
             lease._replace(owner=0) if (lease.owner or 0) > self._last_user else lease
             for lease in block.leases()
@@ -189,6 +189,7 @@ class BackupLoader:
         self._small_rows.update(rows)
 
     def _flush(self, engine: RocksEngine) -> None:
+        # Two flushes keep the large values and the other rows in separate files.
         engine.flush()
         engine.write(self._small_rows)
         engine.flush()
@@ -205,7 +206,7 @@ class BackupLoader:
             return {old_group: list(items)}
         spread: dict[GroupId, list[BackupItem]] = {}
         for item in items:
-            group = partition_of(item.key, self._partitions) + 1
+            group = partition_of(item.key, self._partitions) + 1  # group 0 is the catalog
             if item.lease:
                 lease = self._old_leases[item.lease]
                 item = item._replace(lease=_new_lease(old_group, item.lease))

@@ -72,6 +72,7 @@ class SurvivorState:
 
     survivor: MemberInfo
     others: Sequence[str]
+    """The names of the old cluster's other members."""
     level: int
     held: Mapping[GroupId, RecoveredReplica]
     recreated: Mapping[GroupId, RecoveredReplica]
@@ -137,7 +138,7 @@ def force_new_cluster(
             )
         records = salvage.install(disk) if salvage else []
         records += _replacement_records(survivor_state.recreated, check)
-        # The clock may be behind the one used by an earlier recovery.
+        # `revision` comes from a clock, which may be behind the clock of an earlier recovery.
         revision = revision_after(survivor_state.revision, revision)
         replicas = {**survivor_state.held, **survivor_state.recreated}
         records += recovery(old, survivor_state.survivor, replicas, new_cluster_id, revision)
@@ -261,6 +262,8 @@ def _torn_transactions(
                     "the commit"
                 )
             elif info.outcome == COMMITTED:
+                # These groups have not confirmed the commit. One that still has its part prepared
+                # will apply it. Any other may never have received its part on this node.
                 for other in info.participants:
                     if other in lost or (other, identity.number) not in waiting:
                         yield (

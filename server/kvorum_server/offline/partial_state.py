@@ -70,7 +70,7 @@ class PartialState:
         for key, row in self._scan(Table.PHASE):
             if self._has(Table.PREPARED, key[PREFIX_BYTES:]):
                 yield key, row
-        # One row of this table holds the size of all others.
+        # One row of this table holds the size of all others, so a partial table is discarded.
         if not touches(self._holes, self._space, Table.REQUEST):
             yield from self._scan(Table.REQUEST)
 
@@ -99,7 +99,7 @@ class PartialState:
                 meta = MetaRow.decode(self._space, row)
                 meta.compacted_revision = meta.revision
                 yield key, meta.encode()
-            elif key != meta_key + CLEARED:
+            elif key != meta_key + CLEARED:  # this cursor refers to the discarded history
                 yield key, row
 
     def _key_rows(self) -> Iterator[Row]:
@@ -121,7 +121,7 @@ class PartialState:
                     yield table_prefix(self._space, Table.LEASE_KEY) + lease_id + escaped, b""
 
     def _value_key(self, key: bytes, version: bytes) -> bytes:
-        """Return the row that stores the value of a current row, or b"" if it is inline."""
+        """Return the key of the row with the value of `version`, or b"" if the value is inline."""
         if is_reference(version):
             return value_row_key(self._space, mod_revision(version), key[PREFIX_BYTES:])
         return large_key(self._space, key) if len(version) == SUMMARY_BYTES else b""
@@ -138,11 +138,12 @@ class PartialState:
         for key, row in self._scan(Table.TTL):
             (identity,) = LEASE_ID.unpack_from(key, PREFIX_BYTES)
             if identity in used:
-                lease = lease_in(row, 1, is_indexed=True)
+                lease = lease_in(row, keys=1, is_indexed=True)
                 counts[lease.owner] += 1
                 yield key, row
                 for index_key in index.index_keys(identity, lease):
                     yield index_key, b""
+        # The row (0, owner) stores the number of the owner's keys.
         for owner, count in counts.items():
             key = table_prefix(self._space, Table.TTL_OWNER) + TTL_INDEX.pack(0, owner)
             yield key, TTL_COUNT.pack(count)

@@ -7,7 +7,8 @@ The command has two operations:
   ``new_cluster.py``).
 
 Both operations reject a corrupt log, change nothing until all checks have passed, and take effect
-with a single atomic write.
+with a single atomic write. Before that write, a new cluster may have to replace the node's database
+with a salvaged one (``salvage.py``).
 """
 
 import re
@@ -71,7 +72,7 @@ def main(arguments: Sequence[str]) -> int:
         return _prompt("Type the cluster id to continue: ")
 
     cluster_id = secrets.token_bytes(CLUSTER_ID_BYTES)
-    revision = time.time_ns() // 1000
+    revision = time.time_ns() // 1000  # exceeds the old revisions; see `new_cluster.recovery`
     # At the prompt, the operator reads what is lost before confirming.
     may_lose_rows = given.accept_loss or given.yes is None
     instructions = force_new_cluster(
@@ -141,8 +142,9 @@ def skip_entry(data: Path, name: EntryName) -> None:
     that holds the group, because the replicas would otherwise diverge. If the node has not received
     the entry yet, the entry is skipped when it arrives.
 
-    Raise ToolError if the stored entry does not match the checksum in `name` or was already
-    applied. Raise StorageError if the write fails.
+    Raise ToolError if the node has no replica of the group, or if the entry was already applied,
+    has another checksum, holds no commands or needs a newer release. Raise StorageError if the
+    write fails.
     """
     with stopped_node(data) as (disk, check):
         replica = check.replicas.get(name.group)

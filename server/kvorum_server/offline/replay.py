@@ -63,7 +63,7 @@ def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica
 
 
 def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
-    _finish_entry(machine)
+    _finish_entry(machine)  # the stored state may be in the middle of a sweep
     for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
         if entry.index in replica.skipped:
             entry = replace(entry, kind=EntryKind.NO_OP, payload=b"")

@@ -94,7 +94,7 @@ class Restore:
         return digest.digest()
 
     def identity(self, name: str, checksum: bytes) -> int:
-        """Return the numeric id of the node `name` in the restored cluster."""
+        """Return the identity of the node `name` in the restored cluster, which is never 0."""
         return int.from_bytes(self.derive(f"node {name}", checksum, IDENTITY_BYTES), "big") or 1
 
     def bootstrap(self, header: BackupHeader, checksum: bytes) -> Bootstrap:
@@ -161,7 +161,7 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
     """Create a node's data directory from a backup file. Return a summary of the restored data.
 
     Raise BackupError for an invalid file, ConfigError for invalid options, and RestoreError,
-    StorageError or OSError for problems with the directory. A failure leaves nothing behind.
+    StorageError or OSError for problems with the directory. A failure leaves no data behind.
     """
     _check_target(wanted.data)
     is_stream = wanted.file == STANDARD_STREAM
@@ -217,7 +217,8 @@ def _check_target(data: Path) -> None:
             f"{data} is a mount point, which cannot be replaced in one step; "
             f"restore into a directory below it, --data {data / 'data'}"
         )
-    if data.exists() and (not data.is_dir() or any(data.iterdir())):
+    is_empty_directory = data.is_dir() and not any(data.iterdir())
+    if data.exists() and not is_empty_directory:
         raise RestoreError(f"{data} is not empty; choose another --data directory")
     staging = data.with_name(data.name + STAGING_SUFFIX)
     if staging.exists():

@@ -1,8 +1,9 @@
 """Verifies the rows of one replica.
 
-Each row must have the format that ``kv/rows.py`` defines. The rows must also be consistent with
-each other and with the replica's log. The engine verifies the checksum of every block that it
-reads, so reading all rows also verifies the database files.
+Each row must have the format that ``kv/rows.py`` defines, which also explains the terms *version*,
+*event*, *pointer* and *reference*. The rows must be consistent with each other and with the
+replica's log. The engine verifies the checksum of every block that it reads, so reading all rows
+also verifies the database files.
 
 This module does not compare the data with other nodes. Running nodes do that by exchanging hashes
 of their data.
@@ -199,7 +200,7 @@ class RowCheck:
             return
         self.counts[table.name.lower()] += 1
         check = self._checks.get(table)
-        if check is not None and self.meta is not None:
+        if check is not None and self.meta is not None:  # the checks need the meta row
             self._run_check(check, key, row)
 
     def _run_check(self, check: Callable[[bytes, bytes], None], key: bytes, row: bytes) -> None:
@@ -381,6 +382,7 @@ class RowCheck:
                     if revision > meta.compacted_revision:
                         self._unmatched += 1
                     else:
+                        # `_event` does not match compacted events, but this value is readable.
                         self._event_of_pointer(rest, row)
             case HistoryKind.INLINE:
                 if mod_revision(row[1:]) != revision:
@@ -453,6 +455,7 @@ class RowCheck:
         _check_leases(row, [version for _, (_, _, version) in found])
         for offset, (previous, key, version) in found:
             revision = mod_revision(version)
+            # `previous` is negated if the replaced value is in the value table.
             if not abs(previous) < revision <= last_revision:
                 raise InvalidRow(
                     f"the database is corrupt: a change event of key {key!r} has revision "
@@ -461,6 +464,7 @@ class RowCheck:
                     "entry that wrote the event)"
                 )
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
+            # A reference uses these two fields for other purposes.
             if (own_chunk, own_offset) != (chunk, offset) and not is_reference(version):
                 raise InvalidRow(
                     f"the database is corrupt: the change event of revision {revision} is stored "
@@ -490,7 +494,9 @@ class RowCheck:
             )
         _, _, _, _, chunk, offset = VERSION.unpack_from(version)
         is_pointer = past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == (chunk, offset)
-        if is_pointer or (is_reference(version) and past[1:] == version):
+        is_same_reference = is_reference(version) and past[1:] == version
+        # Other past versions, such as tombstones, are not counted in `_unmatched`.
+        if is_pointer or is_same_reference:
             self._unmatched -= 1
 
     def _session(self, rest: bytes, row: bytes) -> None:
@@ -534,14 +540,16 @@ class RowCheck:
             )
 
     def _indexed(self, lease: int) -> LeaseState | None:
+        """Return `lease` from the TTL table, which stores the leases of keys with a TTL."""
         row = self._engine.get(table_prefix(self._space, Table.TTL) + LEASE_ID.pack(lease))
-        return None if row is None else lease_in(row, 1, is_indexed=True)
+        return None if row is None else lease_in(row, keys=1, is_indexed=True)
 
     def _ttl(self, rest: bytes, row: bytes) -> None:
         (identity,) = LEASE_ID.unpack(rest)
-        lease = lease_in(row, 1, is_indexed=True)
+        lease = lease_in(row, keys=1, is_indexed=True)
         self._ttl_counts[lease.owner] += 1
         self._lease(rest, row)
+        # The row (0, owner) stores the number of the owner's keys.
         needed = [(Table.TTL_DEADLINE, lease.deadline, identity), (Table.TTL_OWNER, 0, lease.owner)]
         if lease.owner:
             needed.append((Table.TTL_OWNER, lease.owner, identity))
@@ -567,11 +575,14 @@ class RowCheck:
         elif row or (lease := self._indexed(number)) is None or lease.owner != owner:
             raise InvalidRow(f"the indexed lease {number} is missing or has another owner")
 
+    def _has_lease(self, lease: int) -> bool:
+        stored = self._engine.get(self._lease_prefix + LEASE_ID.pack(lease))
+        return stored is not None or self._indexed(lease) is not None
+
     def _lease_key(self, rest: bytes, row: bytes) -> None:
         (lease,) = LEASE_ID.unpack_from(rest)
         escaped = rest[LEASE_ID.size :]
-        stored = self._engine.get(self._lease_prefix + LEASE_ID.pack(lease))
-        if row or (stored is None and self._indexed(lease) is None):
+        if row or not self._has_lease(lease):
             raise InvalidRow(
                 f"the database is corrupt: the record that attaches a key to lease {lease} is "
                 "malformed, or the lease itself is missing from storage"
@@ -607,7 +618,7 @@ class RowCheck:
             )
 
     def _decided(self, rest: bytes, row: bytes) -> None:
-        DECIDED_KEY.unpack(rest)
+        DECIDED_KEY.unpack(rest)  # checks the length
         outcome, since, _ = DECIDED_ROW.unpack_from(row)
         participants = len(row) - DECIDED_ROW.size
         if outcome not in (COMMITTED, ABORTED) or participants % PARTICIPANT.size:
@@ -625,8 +636,8 @@ class RowCheck:
             )
 
     def _request(self, rest: bytes, row: bytes) -> None:
-        if not rest:
-            REQUEST_BYTES.unpack(row)
+        if not rest:  # the row with the total size of the others
+            REQUEST_BYTES.unpack(row)  # checks the length
             return
         (period,) = REQUEST_PERIOD.unpack_from(rest)
         # The length of a period is an option that `verify` does not know. It is at least 1 ms.
@@ -639,7 +650,9 @@ class RowCheck:
         _parsed(Result, row[DIGEST_BYTES:])
 
     def _has_event(self, escaped: bytes, reference: bytes) -> bool:
-        """Return whether the event of `reference` is stored. A reference lacks its position."""
+        """Return whether the event of `reference` is stored. This needs a search, because a
+        reference does not store the position of its event.
+        """
         start = self._event_prefix + EVENT_KEY.pack(mod_revision(reference), 0)
         rows = self._engine.scan(start, table_end(self._space, Table.EVENT))
         # The event rows of one entry differ only in the last two bytes of the key, the chunk.

@@ -2,9 +2,9 @@
 
 A group's rows come from the most advanced copy, in a current or quarantined database of this node
 or of another one (a *donor*). Replicas have equal rows at equal log indexes, so the other copies
-are brought to that index in memory. An intact one is then used whole, and otherwise they fill each
-other's holes. The result is built in a temporary database, and nothing else changes until
-``Salvage.install``.
+are brought to that index in memory. If a copy is intact, it is used whole. Otherwise the copies
+fill each other's *holes*, which are unreadable key ranges. The result is built in a temporary
+database, and nothing else changes until ``Salvage.install``.
 """
 
 import tempfile
@@ -84,7 +84,9 @@ class _Copy:
     replica: RecoveredReplica
     meta: MetaRow
     contradiction: str
-    """The recorded error of the database if it was not a failed read. Rows may then be wrong."""
+    """The error that is recorded for the database, unless it is only a failure of the engine or an
+    earlier salvage. If this is not empty, even readable rows may be wrong.
+    """
 
 
 class _Rows(NamedTuple):
@@ -107,7 +109,7 @@ def salvaged(
         logs = list(check.replicas.values())
         for donor in dict.fromkeys(path.resolve() for path in donors):
             if donor == data.resolve():
-                continue
+                continue  # already locked and read
             try:
                 _, log = stack.enter_context(stopped_node(donor))
             except ToolError as error:
@@ -258,7 +260,7 @@ class Salvage:
                 for command in parse_batch(entry.payload):
                     keys.update(_keys_in(command))
         names = [repr(key.decode(errors="backslashreplace")) for key in sorted(keys)]
-        if len(names) > KEYS_SHOWN_MAX + 1:
+        if len(names) > KEYS_SHOWN_MAX + 1:  # a summary of one key would be longer than the key
             rest = names[KEYS_SHOWN_MAX:]
             names[KEYS_SHOWN_MAX:] = [f"and {len(rest)} more keys from {rest[0]} to {rest[-1]}"]
         if names:
@@ -268,7 +270,7 @@ class Salvage:
     def install(self, disk: FileDisk) -> list[Record]:
         """Move the states into the node's database, and return the records that activate them.
 
-        Until those are written, the salvage can be repeated from the quarantined database.
+        Until the records are written, the salvage can be repeated from the quarantined database.
         """
         replicas = self._check.replicas.values()
         state = self._data / STATE_DIRECTORY
@@ -316,6 +318,8 @@ class Salvage:
 
     def _latest_of(self, replica: RecoveredReplica, copies: list[_Copy]) -> _Copy:
         """Return the most advanced usable copy. One with a contradiction is the last resort."""
+        # A copy that is not in the log is installed as a snapshot, which must be newer than the
+        # checkpoint.
         usable = [
             copy
             for copy in copies
@@ -332,7 +336,9 @@ class Salvage:
         return latest
 
     def _rows_at(self, latest: _Copy, copies: list[_Copy]) -> list[_Rows]:
-        """Return the rows of each copy that can reach the index of `latest`, the best first."""
+        """Return the rows of each copy that can reach the index of `latest`, the best first. If one
+        is completely readable, return only that one.
+        """
         found: list[_Rows] = []
         for copy in [latest, *(copy for copy in copies if copy is not latest)]:
             with suppress(EngineDamage, DamagedRows):  # an entry needs an unreadable row
@@ -364,7 +370,9 @@ class Salvage:
         return None
 
     def _complete_meta(self, group: GroupId, base: _Rows, space: int) -> None:
-        """Fetch the meta rows one by one, which avoids the files that lack them."""
+        """Copy the meta rows with point reads. Unlike a scan, such a read skips a corrupt file that
+        does not contain the row.
+        """
         for suffix in (b"", HIDDEN, LIMITS_ROW, RENEWED):
             try:
                 row = base.source.get(MetaRow.key(base.space) + suffix)
@@ -391,6 +399,7 @@ class Salvage:
 
     def _make_consistent(self, group: GroupId, space: int, holes: list[Hole]) -> None:
         state = PartialState(self.engine, space, holes)
+        # `store_rows` first empties its target, and `state` reads `space`, so copy twice.
         store_rows(self.engine, self._scratch_space, state.consistent_rows())
         store_rows(self.engine, space, rows_of(self.engine, self._scratch_space))
         self.engine.drop(self._scratch_space)

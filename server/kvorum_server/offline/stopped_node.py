@@ -1,8 +1,7 @@
 """Reads and atomically appends to the log of a stopped node, for the recovery tools.
 
-The log is locked so that no node can start meanwhile. It is read to the end before anything is
-written, and a corrupt log is rejected unchanged. All records of one operation go into a single
-atomic write.
+The log is locked so that no node can start while a tool runs. It is read to the end before anything
+is written, and a corrupt log is rejected unchanged.
 """
 
 import os
