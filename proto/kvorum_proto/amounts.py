@@ -1,7 +1,8 @@
 """The grammar of durations and sizes, such as ``1h30m`` and ``512Mi``.
 
 Server options, CLI flags and ages such as ``1w ago`` all use it. They differ only in the unit of a
-plain number. Units ignore case, except that ``M`` is rejected where it could mean months.
+plain number. Units ignore case, except that ``M``, and in some contexts ``m``, is rejected where it
+could mean months.
 """
 
 import re
@@ -70,8 +71,10 @@ def duration_ms(text: str, *, is_retention: bool = False) -> Fraction | None:
         is_minutes = any(factor > _MINUTE_MS for factor in earlier) or any(
             factor < _MINUTE_MS for factor in later
         )
-        is_suspect = unit == "M" or (unit == "m" and is_retention)
-        if (is_suspect and not is_minutes) or (unit in ("m", "M") and precedes_days):
+        suspect_units = ("m", "M") if is_retention else ("M",)
+        is_ambiguous = unit in suspect_units and not is_minutes
+        is_months = unit in ("m", "M") and precedes_days
+        if is_ambiguous or is_months:
             raise AmbiguousDuration(
                 f"{number}{unit} could mean minutes or months; give {number}min, or days as in 30d"
             )
@@ -92,7 +95,7 @@ def size_in_bytes(text: str) -> Fraction | None:
 
 
 def parse_seconds(text: str) -> float:
-    """Return a duration in seconds, which is also the default unit, or raise ValueError.
+    """Return the seconds in `text`, or raise ValueError. A plain number means seconds.
 
     >>> [parse_seconds(text) for text in ("1.5", "250ms", "1m", "1h30m", "2 days")]
     [1.5, 0.25, 60.0, 5400.0, 172800.0]

@@ -31,7 +31,7 @@ USERS_LEVEL: Final = 4
 BACKUP_TIMES_LEVEL: Final = 5
 """The catalog stores the times of backups, so that every node knows them."""
 BOOTSTRAP_LEVEL: Final = 5
-"""The bootstrap record sets the initial level. A log entry sets a lower one."""
+"""From this level on, the bootstrap record sets a new cluster's level instead of a log entry."""
 COMPLETE_GETS_LEVEL: Final = 5
 """A txn is rejected if a get exceeds the response limits, instead of returning no item."""
 DELETE_STEP_LEVEL: Final = 5
@@ -93,7 +93,7 @@ EXPIRING_KEYS_LEVEL: Final = 7
 FENCED_COMMANDS_LEVEL: Final = 7
 """A command can depend on the locks of a transaction in other groups (``Submission.within``)."""
 FITNESS_LEVEL: Final = 7
-"""Nodes exchange ``FitnessReport`` messages, and an unfit leader hands over."""
+"""Nodes exchange ``FitnessReport`` messages, and an unfit leader transfers its leadership."""
 FORMAT_4_LEVEL: Final = 7
 """Rows are marked as format 4, so that 0.4 rejects a state that it would apply differently."""
 RAISED_LIMITS_LEVEL: Final = 7

@@ -39,6 +39,6 @@ def _derive(password: str, known: PasswordHash) -> bytes:
         n=known.cost,
         r=known.block_size,
         p=known.parallelism,
-        maxmem=256 * known.cost * known.block_size,
+        maxmem=256 * known.cost * known.block_size,  # twice what scrypt needs
         dklen=HASH_BYTES,
     )

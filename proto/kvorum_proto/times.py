@@ -41,7 +41,9 @@ class _ClockChange(ValueError):
 
 
 def parse_time(value: datetime | timedelta | str) -> datetime:
-    """Return `value` in the local zone, which is also the default. A `timedelta` is an age.
+    """Return `value` as a time in the local zone.
+
+    A time without a zone is local, and a `timedelta` is an age.
 
     >>> parse_time("2026-03-01T12:00+01:00") == parse_time("2026-03-01 11:00:00Z")
     True
@@ -54,7 +56,7 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
             moment = from_microseconds(time.time_ns() // 1000 - moment // MICROSECOND)
             return RelativeTime.combine(moment.date(), moment.timetz())
         if isinstance(moment, RelativeTime):
-            return moment
+            return moment  # an earlier result of this function
         if moment.tzinfo is None:
             # In a repeated hour, `datetime.now()` sets `fold`.
             return _local_times(moment)[moment.fold]
@@ -87,6 +89,7 @@ def _parse(text: str) -> datetime | timedelta:
     moment = datetime.fromisoformat(f"{day}T{clock}").replace(tzinfo=zone)
     if zone:
         return moment
+    # Any other zone name must be the local zone's. It selects one instant of a repeated hour.
     instants = {local for local in _local_times(moment) if name.upper() in ("", local.tzname())}
     if not instants:
         raise ValueError(name)

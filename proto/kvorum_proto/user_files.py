@@ -37,6 +37,7 @@ def decode_text(data: bytes) -> str:
         line = data.count(b"\n", 0, error.start) + 1
         name = encoding.upper().removesuffix("-SIG").removesuffix("-LE").removesuffix("-BE")
         raise ValueError(f"line {line} is not {name}; save the file as UTF-8") from None
+    # A file without any line feed may end its lines with carriage returns.
     return text if "\n" in text else text.replace("\r", "\n")
 
 

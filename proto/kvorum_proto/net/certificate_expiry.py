@@ -19,7 +19,7 @@ Renewal tools act earlier, when a half or a third of the lifetime remains.
 def is_renewal_due(begins: float, ends: float, now: float) -> bool:
     """Return whether a certificate has expired or needs renewal; times are seconds since 1970.
 
-    ``begins`` is 0 if it is unknown.
+    `begins` is 0 if it is unknown. The certificate then counts as long-lived.
     """
     lifetime = ends - begins
     is_short_lived = lifetime < SHORT_LIVED_SECONDS

@@ -124,6 +124,7 @@ def names_in(certificate: Mapping[str, Any] | None, patterns: Sequence[SanPatter
     for kind, value in sans:
         if kind == "DNS" and value.endswith(NODE_SUFFIX):
             name = value.removesuffix(NODE_SUFFIX)
+            # A wildcard certificate identifies neither a node nor a user.
             return Names(node="" if "*" in name else name, serial=serial)
     for pattern in patterns:
         for kind, value in sans:

@@ -105,7 +105,7 @@ def parse_endpoint(text: str) -> Endpoint:
         raise ValueError(f"{text!r} has no port; write dns:///name:port")
     host, port = address
     if is_literal(host):
-        return rest
+        return rest  # an IP address needs no lookup
     return DnsName("dns", _checked(host, text), port, server)
 
 

@@ -29,6 +29,7 @@ TRY_SECONDS = 0.5
 HOSTS_FILE_TTL = 5.0
 """The TTL for results from the system resolver, which reports none."""
 UNLIMITED = float("inf")
+"""The TTL of a host without resolved addresses. It does not shorten the TTL of the SRV answer."""
 
 Hosts = tuple[tuple[str, ...], float]
 """The result of a DNS lookup of one host: its addresses, and one TTL in seconds for all of them."""
@@ -123,7 +124,10 @@ async def _host(resolver: Resolver, target: Name, service: Found) -> Hosts:
 
 
 async def _hosts(resolver: Resolver, name: str | Name, *, is_system: bool) -> Hosts:
-    """Return the A and AAAA records of `name`. Raise DNSException if it has neither."""
+    """Return the A and AAAA records of `name`. Raise DNSException if it has neither.
+
+    With `is_system`, fall back to ``getaddrinfo`` if the DNS servers do not know the name.
+    """
     answers = await asyncio.gather(*(_try(resolver, name, kind) for kind in (A, AAAA)))
     found = [answer for answer in answers if isinstance(answer, Found)]
     if found:

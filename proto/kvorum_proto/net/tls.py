@@ -96,7 +96,8 @@ class _Loaded:
 class Tls:
     """Holds the client and server ``SSLContext``, and reloads them when the PEM files change.
 
-    If changed files are invalid, the previous contexts stay in use and ``warn`` is called once.
+    If changed files are invalid, the previous contexts stay in use and ``warn`` is called once
+    for each new error.
     """
 
     def __init__(
@@ -127,7 +128,7 @@ class Tls:
             any_host = _any_host_context(files)
             server = _context(files, ssl.PROTOCOL_TLS_SERVER)
             loaded = _Loaded(client, any_host, server, _read(files.certificate), _read(files.key))
-            # Each step reads the files again, so they match only if no file was replaced meanwhile.
+            # Each step reads the files again, so the results match only if no file has changed.
             if _state(files) == seen:
                 if self._check is not None:
                     self._check(any_host, server)
@@ -244,6 +245,7 @@ def _read(path: str) -> bytes:
 def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # A client offers only the frame protocol, which is the first one.
     context.set_alpn_protocols(PROTOCOLS if protocol is ssl.PROTOCOL_TLS_SERVER else PROTOCOLS[:1])
     if files.certificate:
         try:

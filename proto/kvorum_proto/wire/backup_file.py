@@ -336,6 +336,7 @@ class BlockReader:
             )
         kind, count, length = BLOCK_HEAD.unpack(head)
         payload = digest = b""
+        # A corrupt length that exceeds the file is reported without reading the rest of the file.
         if self.size_bytes is None or start + length < self.size_bytes:
             payload = b"".join(self._pieces(length))
             digest = self._file.read(DIGEST_BYTES)

@@ -88,6 +88,7 @@ class GrpcStream:
             return StreamBroken("the stream is closed")
         code = await self._call.code()
         details = await self._call.details()
+        # The caller must recognize an expired token, even if it has one of these statuses.
         if code in CONNECTION_LOST_STATUSES and TOKEN_EXPIRED not in str(details):
             return StreamBroken("connection closed")
         return StreamBroken(str(details or code.name.lower()), code.name)

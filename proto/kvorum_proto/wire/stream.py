@@ -49,9 +49,11 @@ LEAVE_SECONDS_MAX = 1.0
 """How long a graceful close waits for the peer to receive the last data and disconnect."""
 
 ANSWER = b"kvorum/1\n"
+"""The first line of the accepting side. ``OPENING`` is that of the connecting side."""
 OPENING = b"kvorum/1 %s\n"
 HEAD = struct.Struct(">I")
 END = 1 << 31
+"""The bit of a frame's length (``HEAD``) that marks the end of the stream."""
 
 TLS_RECORDS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert and of a TLS handshake."""
@@ -225,12 +227,12 @@ class Stream(asyncio.Protocol):
         self._is_discarding = True
         if not self._transport.is_closing():
             if self._is_paused:
-                self._transport.resume_reading()
+                self._transport.resume_reading()  # to notice the peer's disconnect
             if self._transport.can_write_eof():
                 with contextlib.suppress(OSError):  # the peer has already disconnected
                     self._transport.write_eof()
             else:
-                self._transport.write(HEAD.pack(END))
+                self._transport.write(HEAD.pack(END))  # TLS cannot be half-closed
         await asyncio.wait((self.lost,), timeout=LEAVE_SECONDS_MAX)
         await self.close()
 
@@ -282,7 +284,9 @@ class Stream(asyncio.Protocol):
         del received[:begin]
         if self._callback is not None:
             self._deliver()
-        if begin and (self._callback is None or self._has_ended):
+        # With a callback, `read` waits only for the end of the stream.
+        concerns_reader = self._callback is None or self._has_ended
+        if begin and concerns_reader:
             _wake(self._reader)
         if received and self._has_ended:
             # Data after the end marker means that the peer is disconnecting. A TLS connection
@@ -509,7 +513,10 @@ async def _reach(
     security: dict[str, Any],
     on_connect: Callable[[], None] = lambda: None,
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """Connect to the first address of `host` that responds. Raise OSError if none does."""
+    """Connect to the first address of `host` that responds. Raise OSError if none does.
+
+    `security` holds the TLS arguments of ``create_connection``, and is empty without TLS.
+    """
     loop = asyncio.get_running_loop()
     async with stepped_timeout(CONNECT_SECONDS_MAX):
         if not is_literal(host):
@@ -524,7 +531,7 @@ async def _reach(
     on_connect()
     # The long timeout is for a busy node. The kernel detects a dead machine earlier.
     _keep_alive(connection, UNACKNOWLEDGED_MS_MAX)
-    if not isinstance(loop, asyncio.BaseEventLoop):
+    if not isinstance(loop, asyncio.BaseEventLoop):  # uvloop
         connection = _UvloopSocket(fileno=connection.detach())
     async with stepped_timeout(TLS_SECONDS_MAX):
         return await loop.create_connection(make, sock=connection, **security)
@@ -567,6 +574,7 @@ def _clause(error: OSError) -> str:
         errno.ENETUNREACH: "no route to host",
     }
     for number, clause in known.items():
+        # The combined error for several addresses may have their numbers only in its message.
         if error.errno == number or f"[Errno {number}]" in str(error):
             return clause
     return " ".join(str(error).split())[:200] or "connection closed"
