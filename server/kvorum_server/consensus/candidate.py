@@ -34,6 +34,7 @@ class Candidate:
         self.connection_lost = connection_lost
         self.tally = Tally()
         self.votes: dict[ReplicaId, VoteResponse] = {}
+        """The granted votes. This replica's own vote is added once it is durable."""
         self.next_term = core.elections.next_term(core.term, core.replica)
         """The term that the pre-vote proposes."""
 
@@ -62,6 +63,7 @@ class Candidate:
         core = self.core
         match message:
             case PreVoteResponse() if self.is_pre_vote:
+                # A grant for another term belongs to an earlier pre-vote.
                 if not message.granted or message.term == self.next_term:
                     self.count(source, message.granted)
             case VoteResponse() if not self.is_pre_vote:

@@ -93,7 +93,9 @@ class ConsensusCore:
     """
 
     elapsed: int
-    """Ticks since this replica last received a leader's message or granted a vote."""
+    """Ticks since this replica last received a leader's message, granted a vote or changed its
+    role. It campaigns once they reach the random ``timeout`` plus :attr:`election_delay`.
+    """
 
     def __init__(
         self,
@@ -134,6 +136,7 @@ class ConsensusCore:
         # sent any vote or acknowledgement in that term.
         self.term = max(hard_state.term, self.log.last_term)
         self.vote = hard_state.vote if self.term == hard_state.term else 0
+        """The replica that got this replica's vote in the current term, or 0."""
         self.commit = max(hard_state.commit, applied, self.log.start_index)
         self.leader: ReplicaId | None = None
         self.reads = ReadRounds(boot)
@@ -150,12 +153,15 @@ class ConsensusCore:
         # therefore send their heartbeats in the same tick.
         self.ticks = ticks
         self.disconnected: set[ReplicaId] = set()
+        """The replicas to whose nodes this node has lost its connection."""
         self.output = Ready()
         self._saved = hard_state
+        """The hard state that was last passed to the write-ahead log."""
         self._saved_at = ticks
         self._must_save = False
         self._applied = max(applied, self.log.start_index)
         self._delivered = self._applied
+        """The index of the last entry that :meth:`ready` has returned for applying."""
         assert self.commit <= self.log.last_index, "the commit index exceeds the durable log"
         self._restart_timeout()
         if halves(self.log.configuration) == ((replica,),):
@@ -186,7 +192,9 @@ class ConsensusCore:
         return self.state.tick() or self._must_save
 
     def save_commit(self) -> None:
-        """Write the commit index if it has advanced, so that a restart does not forget it."""
+        """Write the commit index if it has advanced and the disk is not full, so that a restart
+        does not forget the index.
+        """
         if min(self.commit, self.log.durable) > self._saved.commit and not self.disk_full:
             self._must_save = True
 
@@ -197,8 +205,8 @@ class ConsensusCore:
 
     @property
     def times_out_at(self) -> int:
-        """The timer tick at which the election timeout expires, unless a message from the leader
-        restarts the timeout first.
+        """The earliest tick at which the election timeout can expire. A message from the leader
+        restarts the timeout, and slow disks or a lost state extend it.
         """
         return self.ticks + self.timeout - self.elapsed
 
@@ -206,15 +214,16 @@ class ConsensusCore:
     def election_delay(self) -> int:
         """The ticks that slow disks add to the election timeout.
 
-        A faster voter then campaigns first. The required votes have time to become durable, each
-        behind a sync that is already running.
+        A replica with a slow disk waits longer, so that a faster voter campaigns first. Without a
+        leader, the delay also gives slow voters time to make their votes durable. Each vote may
+        have to wait for a sync that is already running.
         """
         delay = max(4 * self.slow_ticks, 3 * self.quorum_ticks if self.leader is None else 0)
         if not self.slow_ticks:
             return delay
         # Candidates that start within one sync split the vote, so the random part must grow too.
         shortest, longest = self.config.election_ticks_min, self.config.election_ticks_max
-        if self.timeout < shortest:  # the leader has stepped down
+        if self.timeout < shortest:  # the short timeout after the leader has stepped down
             shortest, longest = 1, STEP_DOWN_TICKS_MAX + 1
         return delay + 5 * self.slow_ticks * (self.timeout - shortest) // (longest - shortest)
 
@@ -354,6 +363,7 @@ class ConsensusCore:
         The caller must first allow a short, random time for reconnecting.
         """
         self.disconnected.add(replica)
+        # A voter with a faster disk should win, so this replica waits for its election timeout.
         if self.slow_ticks and not self.peers_are_slow:
             return
         if isinstance(self.state, Follower) and self.leader == replica and self.may_campaign():
@@ -392,7 +402,7 @@ class ConsensusCore:
         self.rebuilding = False
         if self.leader is not None:
             self.send_after_sync(
-                self.leader, AppendResponse(self.term, True, matched_index=meta.index)
+                self.leader, AppendResponse(self.term, accepted=True, matched_index=meta.index)
             )
         return True
 
@@ -443,18 +453,20 @@ class ConsensusCore:
     def has_more_than_messages(self) -> bool:
         """Return whether ``ready()`` has output other than ``Ready.messages``."""
         output = self.output
-        return bool(
+        has_committed = self._delivered < self.commit and self._delivered < self._deliverable()
+        if (
             output.messages_after_append
             or output.reads
             or output.snapshot_targets
             or output.transitions
             or self.log.written < self.log.last_index
-            or (self._delivered < self.commit and self._delivered < self._deliverable())
+            or has_committed
             or self.term != self._saved.term
             or self.vote != self._saved.vote
             or self._must_save
-            or (isinstance(self.state, Leader) and self.state.has_work())
-        )
+        ):
+            return True
+        return isinstance(self.state, Leader) and self.state.has_work()
 
     def take_messages(self) -> list[tuple[ReplicaId, ConsensusMessage]]:
         """Return and clear the outgoing messages. This is faster than ``ready()`` when they are the
@@ -466,8 +478,9 @@ class ConsensusCore:
     def ready(self) -> Ready:
         """Return and clear the pending output.
 
-        The commit index is saved only with entries, with a term change, or by ``save_commit``. The
-        saved index never exceeds the durable log, because a crash could lose the later entries.
+        The commit index is saved only along with entries, a new term, a vote or a snapshot, or
+        after ``save_commit``. The saved index never exceeds the durable log, because a crash could
+        lose the later entries.
         """
         if isinstance(self.state, Leader):
             self.state.flush()
@@ -480,7 +493,8 @@ class ConsensusCore:
             self._delivered = committed
         saved = self._saved
         changed = self.term != saved.term or self.vote != saved.vote
-        if changed or (output.entries and committed > saved.commit) or self._must_save:
+        commit_joins_write = bool(output.entries) and committed > saved.commit
+        if changed or commit_joins_write or self._must_save:
             self._must_save = False
             self._saved_at = self.ticks
             assert self.term >= saved.term, "the saved term must not decrease"
@@ -672,7 +686,7 @@ class ConsensusCore:
         )
         for replica in self._other_voters():
             self.send(replica, request)
-        candidate.count(self.replica, True)
+        candidate.count(self.replica, True)  # it grants its own pre-vote
 
     def start_election(self, *, transfer: bool, connection_lost: bool) -> None:
         """Become a candidate in the next term (Raft paper, section 5.2).
@@ -759,6 +773,7 @@ class ConsensusCore:
         return self.replica in committed.all_voters()
 
     def _deliverable(self) -> int:
+        """Return the index up to which entries may be applied."""
         return self._delivered if self.rebuilding else min(self.commit, self.log.durable)
 
     def _other_voters(self) -> list[ReplicaId]:

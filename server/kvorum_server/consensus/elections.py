@@ -1,7 +1,8 @@
 """Leader elections: the shared voting rules, and an interface that Raft and Multi-Paxos implement.
 
 Each protocol has its own rule for which candidates may win. In both, a replica votes at most once
-per term. It does not vote while its leader is active, or if it may have lost data on disk.
+per term. It does not vote if it may have lost data on disk. Nor does it vote while its leader is
+active, unless that leader is transferring its leadership.
 """
 
 from collections.abc import Mapping
@@ -101,7 +102,7 @@ class Voter:
         assert request.term == core.term, "the caller handles other terms"
         may_vote = core.vote in (0, source) and core.leader is None
         if not (may_vote and self._may_vote_for(request)):
-            core.send(source, VoteResponse(core.term, False))
+            core.send(source, VoteResponse(core.term, granted=False))
             return
         assert not isinstance(core.state, Leader), "a leader has already voted for itself"
         core.vote = source
@@ -128,11 +129,11 @@ class Voter:
         match message:
             case AppendRequest():
                 rejected = message.previous_index
-                core.send(source, AppendResponse(term, False, refused_index=rejected))
+                core.send(source, AppendResponse(term, accepted=False, refused_index=rejected))
             case HeartbeatRequest():
                 core.send(source, HeartbeatResponse(term, sent_at=core.now_ms))
             case VoteRequest() | LogRequest():
-                core.send(source, VoteResponse(term, False))
+                core.send(source, VoteResponse(term, granted=False))
             case _:
                 return
 

@@ -41,12 +41,14 @@ class Follower:
     def __init__(self, core: "ConsensusCore") -> None:
         self.core = core
         self._responded_at: int | None = None
+        """The time (ms) of the first heartbeat response that this object has sent."""
         self._announced: tuple[int, int] | None = None
         """A commit index that the leader sent, and the time (ms) at which it arrived, or None.
 
         The follower tracks one such index at a time, to estimate how far it lags behind the leader.
         """
         self._reached_at = 0
+        """The arrival time (ms) of the latest ``_announced`` index that has been applied."""
         self._reported = 0
         """The highest index of :meth:`learn_commit`. Its entry may not have arrived yet."""
 
@@ -132,13 +134,16 @@ class Follower:
         index = response.index
         if index > core.commit and self._matches_leader(index):
             core.commit_to(index)
+        # A follower that is far behind rejects the reads instead of making them wait.
         is_far_behind = index - core.log.last_index > core.config.learner_lag_entries_max
         for token in core.follower_reads.take(response):
             core.output.reads.append(ReadReady(token, None if is_far_behind else index))
         self._request_read_index()
 
     def learn_commit(self, commit: int) -> None:
-        """Commit up to `commit`, the index of a replica in this term, as far as the logs match."""
+        """Commit up to `commit`, another replica's commit index in this term, as far as this log is
+        known to match the leader's.
+        """
         core = self.core
         self._reported = max(self._reported, commit)
         index = min(self._reported, core.log.last_index)
@@ -147,6 +152,8 @@ class Follower:
 
     def _matches_leader(self, index: int) -> bool:
         """Return whether the log is known to match the leader's up to `index`."""
+        # Only the leader creates entries of this term, and logs that share an entry also share all
+        # earlier entries (Raft paper, section 5.3).
         return self.core.log.term_of(index) == self.core.term
 
     def _append(self, source: ReplicaId, request: AppendRequest) -> None:
@@ -158,13 +165,15 @@ class Follower:
         if request.previous_index < core.commit:
             # A stale request, or a probe that went back too far. All logs match up to the commit
             # index.
-            core.send_after_sync(source, AppendResponse(core.term, True, matched_index=core.commit))
+            core.send_after_sync(
+                source, AppendResponse(core.term, accepted=True, matched_index=core.commit)
+            )
             return
         if log.term_of(request.previous_index) != request.previous_term:
             hint_index, hint_term = log.agreement(request.previous_index, request.previous_term)
             rejection = AppendResponse(
                 core.term,
-                False,
+                accepted=False,
                 refused_index=request.previous_index,
                 hint_index=hint_index,
                 hint_term=hint_term,
@@ -174,8 +183,8 @@ class Follower:
         knows_commit = request.commit >= core.commit
         if request.entries and core.log_is_overlong and knows_commit:
             # Drop the request; the leader resends it later. A new leader that does not know the
-            # commit index yet is exempt: it may need this follower to commit, and this follower may
-            # need its state before it can compact the log.
+            # commit index yet is exempt. It may need this follower's acknowledgement to commit, and
+            # this follower may need the leader's state before it can compact its log.
             return
         log.merge(request.entries, core.commit)
         matched = request.previous_index + len(request.entries)
@@ -183,7 +192,9 @@ class Follower:
         # Beyond `matched`, this log may still have entries that conflict with the leader's.
         known_commit = max(request.commit, self._reported)
         core.commit_to(max(core.commit, min(known_commit, matched)))
-        core.send_after_sync(source, AppendResponse(core.term, True, matched_index=matched))
+        core.send_after_sync(
+            source, AppendResponse(core.term, accepted=True, matched_index=matched)
+        )
 
     def _send_log(self, source: ReplicaId, request: LogRequest) -> None:
         """Send the log entries that the election winner `source` has requested. Only Multi-Paxos

@@ -13,14 +13,17 @@ class Freshness:
 
     def __init__(self) -> None:
         self._applied = (0, 0)
+        """The pair before ``_pending``. Its index has been applied."""
         self._pending = (0, 0)
+        """The newest pair that was kept. Its index may not have been applied yet."""
         self.log_time = 0
         """The group's log time at the latest confirmation."""
 
     def confirm(self, index: int, at: int, applied: int, log_time: int) -> None:
         """Record that the log up to `index` has every write that was committed before `at`."""
         self.log_time = log_time
-        # Keep an unapplied pair, or a replica that always lags a little would never reach one.
+        # Do not replace a pair before its index is applied. Otherwise a replica that always lags a
+        # little would never reach the index of any pair.
         if self._pending[0] <= applied and at > self._pending[1]:
             self._applied = self._pending
             self._pending = (index, at)

@@ -53,7 +53,7 @@ class ReplicaHealth:
         return frozenset(
             replica
             for replica, progress in self._followers.items()
-            if progress.sent_at and not progress.disk_full
+            if progress.sent_at and not progress.disk_full  # `sent_at` is 0 before a report
         )
 
     def with_state(self) -> set[ReplicaId]:

@@ -65,8 +65,11 @@ class Leader:
         self._transfer_ends_at = 0
         self._replication_due = False
         self._confirmed_index = 0
+        """The commit index at the start of the last confirmed read round."""
         self._round_started_at = 0
         self._durable = 0
+        """The log's durable index at the tick ``_durable_at``, to detect stalled writes."""
+        # `_busy_at` is the last tick with a write, a read or a follower that was behind.
         self._durable_at = self._busy_at = core.ticks
         self._heartbeat_at = core.now_ms
         self._track_followers()
@@ -76,6 +79,7 @@ class Leader:
         """
         no_op = self._append(EntryKind.NO_OP, self.log_time, INITIAL_LEVEL, b"")
         self.first_index = no_op.index
+        """The index of this leader's first entry, the no-op."""
         self._began_at = core.ticks
 
     # --- Input ---
@@ -89,6 +93,8 @@ class Leader:
             core.step_down("has no state and found no successor")
             return True
         every = self.heartbeat_interval
+        # Ticks that are missed during a pause are not made up, so only the clock shows that a
+        # heartbeat is overdue.
         was_paused = core.now_ms - self._heartbeat_at > (every + 1) * core.config.tick_ms
         if core.ticks % every == 0 or was_paused:
             self._heartbeat_at = core.now_ms
@@ -100,8 +106,8 @@ class Leader:
             commit = min(core.commit, progress.matched)
             if replica in not_contacted or progress.sent_commit < commit:
                 has_sent = True
-                # Only heartbeats get a response, and a new leader must learn which followers have a
-                # state.
+                # A heartbeat gets a response, unlike `Committed`. A new leader needs that response
+                # to learn whether the follower is rebuilding.
                 if replica in not_contacted or progress.rebuilding is None:
                     self._send_heartbeat(replica, progress)
                 else:
@@ -300,7 +306,7 @@ class Leader:
         if self._may_serve_reads() and core.reads.can_start():
             self._start_round()
             self._send_round_to_fastest()
-            self._confirm_round()
+            self._confirm_round()  # the leader alone may be a quorum
         for replica, commit in self._commit_notifications_due():
             self._send_commit(replica, commit)
 
@@ -360,9 +366,8 @@ class Leader:
         if self.withholds_from(progress):
             return False
         has_new_entries = progress.next_index <= self._last_sendable_index(progress)
-        return progress.may_send(self.core.config.append_inflight_max) and (
-            has_new_entries or progress.state is ProgressState.PROBE
-        )
+        needs_request = has_new_entries or progress.state is ProgressState.PROBE
+        return needs_request and progress.may_send(self.core.config.append_inflight_max)
 
     def withholds_from(self, progress: Progress) -> bool:
         """Return whether the follower has a full disk, and the others can commit without it. Its
@@ -410,6 +415,7 @@ class Leader:
             progress.sent_commit = max(progress.sent_commit, min(core.commit, last))
 
     def _want_snapshot(self, replica: ReplicaId) -> None:
+        # A rebuilding leader has no state to send. `on_state_restored` tries again.
         if not self.core.rebuilding:
             self.core.output.snapshot_targets.append(replica)
 
@@ -530,10 +536,11 @@ class Leader:
             self.core.reads.queue_request(source, request)
 
     def _is_confirmed_by(self, follower: ReplicaId) -> bool:
-        """Return whether a request of `follower` needs no round.
+        """Return whether this leader and `follower` form a quorum, so that the follower's request
+        for a read index needs no round.
 
-        The follower was in this term after its reads arrived, as a heartbeat response would prove.
-        Later reads are not covered, so the request confirms only itself.
+        Like a heartbeat response, the request proves that the follower was in this term after its
+        reads arrived. It proves nothing for other reads.
         """
         return has_quorum(self.core.log.configuration, (self.core.replica, follower))
 
@@ -544,8 +551,8 @@ class Leader:
     def _start_freshness_round(self) -> None:
         """Start a read round without reads, to bound the replicas' staleness.
 
-        Do nothing if a round is in flight, or if no follower has responded since the last completed
-        round started.
+        Do nothing if this leader may not serve reads yet, if a round is in flight, or if no
+        follower has responded since the last completed round started.
         """
         if self._may_serve_reads() and self.core.reads.round is NO_ROUND:
             followers = self.followers.values()
@@ -622,9 +629,12 @@ class Leader:
         self.uncommitted_bytes -= sum(map(entry_bytes, newly_committed))
         assert self.uncommitted_bytes >= 0, "an entry was committed twice"
         core.commit_to(index)
+        # Learners get only committed entries, so there is now more to send to them.
         self._replication_due |= bool(core.log.configuration.learners)
         removed = core.replica not in core.log.configuration.all_voters()
         if removed and core.log.configuration_index <= index:
+            # This leader has committed its own removal. It sends the commit index to the followers,
+            # and then steps down (Raft paper, section 6).
             for replica, progress in self.followers.items():
                 self._send_heartbeat(replica, progress)
             core.step_down()
@@ -639,7 +649,8 @@ class Leader:
         """Return whether log writes have stalled for several election timeouts.
 
         Heartbeats need no disk, so such a leader would otherwise keep leading. A *full* disk does
-        not count: reads continue, and leadership is transferred to a voter with free space.
+        not count: reads continue, and leadership is transferred to a voter with free space. Nor
+        does a stall count if there are no followers, or if their disks are slow too.
         """
         log = self.core.log
         idle = log.durable == log.last_index
@@ -651,14 +662,17 @@ class Leader:
         return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
 
     def _hand_over(self, progress: Progress) -> None:
-        """Send TimeoutNow to the transfer's target, once it has all entries and this leader has
-        applied them. Called repeatedly, because the message may be lost.
+        """Send TimeoutNow to the transfer's target, once the target has all entries and this leader
+        has applied them. Called repeatedly, because the message may be lost.
+
+        A leader with a full or slow disk, or without its state, does not wait for applying.
         """
         core = self.core
         assert self.transferee is not None, "no leader transfer is in progress"
         last = core.log.last_index
-        is_outpaced = core.slow_ticks > 0 and core.commit > core.log.durable
-        can_apply = not (core.disk_full or core.rebuilding or is_outpaced)
+        is_behind_quorum = core.slow_ticks > 0 and core.commit > core.log.durable
+        can_apply = not (core.disk_full or core.rebuilding or is_behind_quorum)
         # Clients get an unknown outcome for commands that are still unapplied when the term ends.
-        if progress.matched == last and (core.applied_index == last or not can_apply):
+        waits_for_apply = can_apply and core.applied_index != last
+        if progress.matched == last and not waits_for_apply:
             core.send(self.transferee, TimeoutNow(core.term))

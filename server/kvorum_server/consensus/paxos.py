@@ -73,7 +73,7 @@ class Paxos:
 
     def vote(self, log: Log, term: int) -> VoteResponse:
         """Grant the vote, with the end of `log`, so that the winner can find the best log."""
-        return VoteResponse(term, True, log.last_index, log.last_term)
+        return VoteResponse(term, granted=True, last_index=log.last_index, last_term=log.last_term)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
         """Become the leader, after fetching the entries of a voter whose log is more up to date."""
@@ -157,14 +157,18 @@ class LogRecovery(Candidate):
                 super().step(source, message)
 
     def _take_over(self, response: LogResponse) -> None:
+        """Merge the fetched entries into the log, and request more until it is complete."""
         core = self.core
         log = core.log
+        # The voter has compacted entries that this replica lacks.
         if response.previous_index > log.last_index:
             core.become_follower(core.term, None, "needs a snapshot")
             return
         if log.term_of(response.previous_index) != response.previous_term:
             common = log.agreement(response.previous_index, response.previous_term)
-            if common != self._requested:  # else the voter compacted its log after voting
+            # The same position again means that the voter has compacted its log after voting.
+            # Another request would get the same response.
+            if common != self._requested:
                 self.request_entries(*common)
             return
         # The voter's log contains every committed entry, so local entries that conflict with it

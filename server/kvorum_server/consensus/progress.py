@@ -67,6 +67,7 @@ class Progress:
     """
     disk_full: bool = False
     watched: bool = False
+    """Whether clients watch the follower, which then gets new commit indexes without delay."""
     rebuilding: bool | None = None
     """Whether the follower has lost its state; None if it has not reported in this term."""
 
@@ -103,7 +104,8 @@ class Progress:
         advanced = matched > self.matched
         # An unchanged index is normally a duplicate. In the PROBE state it still counts, because it
         # ends the search for the position where the logs match.
-        if not advanced and not (matched == self.matched and self.state is ProgressState.PROBE):
+        ends_probe = matched == self.matched and self.state is ProgressState.PROBE
+        if not advanced and not ends_probe:
             return False
         self.matched = matched
         self.next_index = max(self.next_index, matched + 1)
@@ -118,8 +120,9 @@ class Progress:
         return advanced
 
     def rejected(self, refused_index: int, common_index: int) -> None:
-        """Retry after `common_index`, the last possible match, unless the rejection of the entries
-        after `refused_index` is outdated.
+        """Handle the follower's rejection of the entries after `refused_index`. Unless the
+        rejection is outdated, probe again at `common_index`, the last index at which the logs may
+        match.
         """
         match self.state:
             case ProgressState.PROBE:

@@ -37,6 +37,7 @@ def write_quorum(configuration: Configuration, voters: int) -> int:
     A leader needs the same number of heartbeat responses to confirm that it is still the leader
     (ReadIndex and check-quorum).
     """
+    # A `write_quorum` of 0 means that the operator has not configured one.
     return min(configuration.write_quorum, voters) or majority(voters)
 
 
@@ -57,7 +58,7 @@ def election_quorum(configuration: Configuration, voters: int) -> int:
         # With an even number of voters, half of them would overlap every write quorum. That is not
         # enough in Raft: two candidates can campaign in the same term, and only one may win.
         return majority(voters)
-    return max(1, voters - write_quorum(configuration, voters) + 1)
+    return max(1, voters - write_quorum(configuration, voters) + 1)  # an empty set has no quorum
 
 
 def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
@@ -113,7 +114,8 @@ def survives(
     broken_links: Collection[frozenset[ReplicaId]],
     failures: int,
 ) -> bool:
-    """Return whether a voter still reaches a quorum after any `failures` of `replicas`.
+    """Return whether, whichever `failures` of the voters in `replicas` fail, some remaining voter
+    still reaches enough others to serve. `broken_links` are the pairs that cannot communicate.
 
     >>> three = Configuration.initial((11, 22, 33))
     >>> five = Configuration.initial((11, 22, 33, 44, 55))
@@ -149,9 +151,8 @@ def keeps_serving(
     # With a small write quorum, a leader can keep committing although too few replicas are alive to
     # elect another. Allow changes in that situation, because removing the dead replicas is the way
     # to repair the group.
-    return has_quorum(after, replicas) and (
-        can_elect(after, replicas) or not can_elect(before, replicas)
-    )
+    loses_elections = can_elect(before, replicas) and not can_elect(after, replicas)
+    return has_quorum(after, replicas) and not loses_elections
 
 
 def has_majority(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:

@@ -34,7 +34,7 @@ class Raft:
         """Return a response that grants the vote for `term`."""
         # Unlike a Multi-Paxos candidate, a Raft candidate does not need the voter's last log index
         # and term, so `log` is unused.
-        return VoteResponse(term, True)
+        return VoteResponse(term, granted=True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
         """Make the replica that has won the election the leader immediately. In Raft, the winner

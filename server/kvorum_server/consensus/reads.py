@@ -25,11 +25,12 @@ from kvorum_server.types import (
 class ReadRounds:
     """One replica's read rounds, across all terms since the process started.
 
-    One round is in flight, and reads that arrive meanwhile share the next. Every heartbeat carries
-    the current round, so a lost one only delays it.
+    At most one round is in flight, and the reads that arrive during it share the next round. Every
+    heartbeat carries the current round, so a lost heartbeat only delays the round.
     """
 
     boot: int
+    """The number of times that the node has started, which is part of each round's id."""
     counter: int = 0
     round: ReadRound = NO_ROUND
     """The round in flight, or NO_ROUND."""
@@ -141,7 +142,7 @@ class FollowerReads:
         return ReadIndexRequest(term, self.boot, self.counter)
 
     def take(self, response: ReadIndexResponse) -> list[int]:
-        """Remove and return the reads that `response` belongs to."""
+        """Remove and return the tokens of the reads that `response` belongs to."""
         if response.boot != self.boot or response.counter != self.counter:
             return []
         tokens, self.in_flight = self.in_flight, []
