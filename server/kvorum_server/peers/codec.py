@@ -1,7 +1,7 @@
 """Encodes and decodes the messages between replicas.
 
-Every message dataclass in ``types`` has one oneof field in ``peer.proto``. ``_CODECS`` pairs the
-dataclass with an encoder and a decoder, and a contract test checks that this table is complete.
+Every message dataclass in ``types`` has one oneof field (its *arm*) in ``peer.proto``. ``_CODECS``
+pairs the dataclass with an encoder and a decoder. A contract test checks that it is complete.
 Input is untrusted: decoding any bytes returns a value or raises :class:`MalformedFrame`.
 
 Heartbeats are very frequent, so all heartbeats of a frame are encoded together, ahead of the other
@@ -175,7 +175,7 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
         )
     if kind is EntryKind.CONFIGURATION:
         try:
-            Configuration.decode(proto.payload)
+            Configuration.decode(proto.payload)  # only to validate it
         except DecodeError as error:
             raise MalformedFrame(
                 f"the peer sent log entry {proto.index}, which is not a valid configuration of a "
@@ -186,7 +186,7 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
 
 def _rows(fields: list[Any], optional: Any) -> Iterator[Any]:
     """Yield one tuple per heartbeat from the lists in `fields`; raise MalformedFrame if their
-    lengths differ. The last value is from `optional`, or 0 if an older release omitted that list.
+    lengths differ. The last value is from `optional`, or 0 if the sender has omitted that list.
     """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])
@@ -237,6 +237,7 @@ def _encode_responses(
     proto.sent_at.extend([message.sent_at for _, message in sent])
     proto.disk_full.extend([message.disk_full for _, message in sent])
     proto.watched.extend([message.watched for _, message in sent])
+    # The list is optional: `_rows` reads a missing list as all false.
     if any(message.rebuilding for _, message in sent):
         proto.rebuilding.extend([message.rebuilding for _, message in sent])
 

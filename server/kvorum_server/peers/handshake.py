@@ -50,6 +50,7 @@ class LocalNode:
     name: str
     identity: int
     boot: int
+    """The number of times that a node has started on this data directory."""
     supported_level: int
     initial_cluster_hash: bytes
     bootstrap: Bootstrap | None
@@ -197,9 +198,9 @@ def check_removed_name(own: LocalNode, other: PeerHello) -> None:
 
 def _is_another_copy(hello: PeerHello, before: PeerHello) -> bool:
     """Return whether `hello` is from a new process whose start count has not increased."""
-    return hello.boot < before.boot or (
-        hello.boot == before.boot and hello.process != before.process
-    )
+    if hello.boot == before.boot:
+        return hello.process != before.process
+    return hello.boot < before.boot
 
 
 def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
@@ -209,7 +210,7 @@ def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
                 f"cannot join through {other.name}, which belongs to no cluster yet; set --join to "
                 "the addresses of nodes in a running cluster"
             )
-        return
+        return  # A joining node has no --initial-cluster to compare.
     if other.joining and other.fresh:
         raise NotExpected(
             f"the cluster of {own.name} is not complete yet; a node can join only after all "
@@ -266,6 +267,7 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
             f"the cluster of {own.name} is at feature level {own.level}, but {other.name} "
             f"supports only level {other.supported_level}; upgrade kvorum-server on {other.name}"
         )
+    # The peer is an initial node that has not received the bootstrap record yet.
     if name is not None and other.fresh and not other.joining:
         _check_initial_cluster(own, bootstrap, other)
     if other.fresh and (option := _conflicting_option(own, other)):

@@ -139,6 +139,7 @@ class PeerConnections:
             self.streams.failed(contact, broken.status, str(broken))
             return 0
         except asyncio.CancelledError:
+            # The `finally` clause sends this reason to the peer.
             decision = StreamDecision(
                 decision.peer, status="ABORTED", reason="the node is stopping"
             )

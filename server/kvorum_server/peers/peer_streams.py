@@ -3,10 +3,10 @@
 One stream per pair of nodes carries the messages of all groups. This layer has no retries or
 acknowledgements, because the consensus protocol resends lost messages.
 
-Normally the node with the smaller id dials. A node that belongs to no cluster yet knows no ids, so
-it dials all peers. If the node with the larger id dials, the stream is usually closed after the
-handshake. It stays open only if both nodes are members and have no other stream to each other. This
-exception lets a node that has moved reconnect before DNS is updated.
+Normally the node with the smaller id dials. A *fresh* node, one that belongs to no cluster yet,
+knows no ids, so it dials all peers. If the node with the larger id dials, the stream is usually
+closed after the handshake. It stays open only if both nodes are members and have no other stream to
+each other. This exception lets a node that has moved reconnect before DNS is updated.
 
 If this node dials an address and reaches a different node than expected, it reacts as follows:
 
@@ -57,6 +57,7 @@ from kvorum_server.types import Contact, Envelope, NodeId, OperatorLog
 RETRY_SECONDS_MAX = 0.4
 ACCEPT_GRACE_SECONDS = 0.03
 FALLBACK_DIAL_SECONDS = 4.0
+"""How often a node dials a disconnected peer that is responsible for dialling."""
 WARNINGS_MAX = 256
 
 # The gRPC status codes with which a peer stream can end.
@@ -156,6 +157,7 @@ class Dialling:
         self._random = random
         self._wanted: Contact | None = None
         self._lost: NodeId = 0
+        """The peer whose stream closed at the end of the last attempt, or 0."""
         self._backoff = 0.0
         self._wait = RETRY_SECONDS_MAX
         """How long to wait for the peer to dial, if dialling is its responsibility."""
@@ -167,7 +169,7 @@ class Dialling:
         if self._backoff:
             backoff = self._backoff
             self._backoff = 0.0
-            self._wanted = None
+            self._wanted = None  # the loop skips this attempt and calls `pause` again
             return backoff * self._random()
         self._wanted = self._streams.known(self._address)
         if self._wanted is None:
@@ -195,8 +197,7 @@ class Dialling:
         none was established.
         """
         if not identity:
-            # `_lost` is the peer whose stream closed just before this attempt, if any. Report that
-            # disconnect to the replicas only now that reconnecting has failed.
+            # Report the disconnect to the replicas only now that reconnecting has failed.
             self._streams.report_lost(self._lost)
         self._lost = identity
         self._backoff = self._streams.retry_seconds_max if identity else RETRY_SECONDS_MAX
@@ -230,6 +231,9 @@ class PeerStreams:
         self._dialled: set[str] = set()
         self._streams: dict[NodeId, PeerStream] = {}
         self._reported: set[NodeId] = set()
+        """The peers that the replicas consider connected. A peer stays here until it has had time
+        to reconnect.
+        """
         self._moved: dict[NodeId, Contact] = {}
         """The addresses of members that have moved, as learned in handshakes. They override the
         stored ones. No two entries have the same address.
@@ -245,6 +249,7 @@ class PeerStreams:
         """The highest durable log position that each peer has reported (see ``handshake``)."""
         self._rejected_by: set[str] = set()
         self._warned: dict[tuple[str, str], str] = {}
+        """The cause of the last warning, by (event, peer)."""
         self._is_closing = False
 
     # --- Contacts ---
@@ -285,8 +290,8 @@ class PeerStreams:
     def has_to_dial(self, contact: Contact) -> bool:
         """Return whether there is no stream to `contact`, and this node must open it."""
         own = self._member.introduction()
-        is_ours = own.bootstrap is None or not contact.identity or contact.identity > own.identity
-        return is_ours and not self.is_connected(contact)
+        must_dial = own.bootstrap is None or not contact.identity or contact.identity > own.identity
+        return must_dial and not self.is_connected(contact)
 
     def is_connected(self, contact: Contact) -> bool:
         """Return whether there is a stream to the peer `contact`."""
@@ -345,7 +350,8 @@ class PeerStreams:
         own = self._member.introduction()
         hello = own.hello()
         hello.expected_peer = contact.name
-        # Normally the smaller identity dials. This flag offers to keep the stream anyway.
+        # Normally the smaller identity dials. If this member has the larger identity, it offers to
+        # keep the stream anyway.
         hello.keeps_stream = own.bootstrap is not None and 0 < contact.identity < own.identity
         return PeerFrame(hello=hello).SerializeToString()
 
@@ -390,6 +396,7 @@ class PeerStreams:
             reason = f"the cluster of {own.name} has not admitted {hello.name} yet"
             return StreamDecision(hello, status=NOT_EXPECTED, reason=reason)
         is_established = not self._is_closing
+        # This node should have dialled, so it may have a wrong address for the peer.
         if hello.identity > own.identity:
             self._learn_address(hello)
             is_established = (
@@ -423,16 +430,15 @@ class PeerStreams:
             if hello.removal:
                 self._handle_removal_notice(peer, hello)
                 return StreamDecision(hello)
-            is_elsewhere = bool(contact.name) and hello.name != contact.name
+            is_wrong_node = bool(contact.name) and hello.name != contact.name
             own = self._member.introduction()
-            if is_elsewhere and _is_misrouted(contact, hello):
+            if is_wrong_node and _is_misrouted(contact, hello):
                 reason = f"{contact.address} leads to {hello.name}, not to {contact.name}"
                 remedy = "unless a DNS update is pending, check --initial-cluster and --advertise"
                 self._warn_once("peer unreachable", peer, "", f"{reason}; {remedy}")
                 return StreamDecision(hello, status=REPLACED, reason=reason)
-            if is_elsewhere and (
-                hello.identity == own.identity or not is_member(own, hello.identity)
-            ):
+            is_other_member = hello.identity != own.identity and is_member(own, hello.identity)
+            if is_wrong_node and not is_other_member:
                 self._reject_dialled_peer(
                     peer,
                     HandshakeRejected(
@@ -451,12 +457,13 @@ class PeerStreams:
             return StreamDecision(hello, last_frame=last)
         except MalformedFrame as error:
             return self._reject(hello, "malformed peer frame", MALFORMED, error)
-        if is_elsewhere:
+        if is_wrong_node:
             self._record_move(contact.address, hello)
             reason = f"expected {contact.name} at {contact.address}, but reached {hello.name}"
             return StreamDecision(hello, status=REPLACED, reason=reason)
         is_kept = hello.keeps_stream and hello.identity not in self._streams
-        is_established = (hello.identity > own.identity or is_kept) and self._may_exchange(hello)
+        is_wanted = hello.identity > own.identity or is_kept
+        is_established = is_wanted and self._may_exchange(hello)
         return StreamDecision(hello, is_established=is_established and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
@@ -565,7 +572,8 @@ class PeerStreams:
         self._rejected_by.add(name)
         is_fresh = self._member.introduction().bootstrap is None
         is_rejected_by_most = len(self._rejected_by) * 2 > len(self._contacts)
-        if is_fresh or (is_rejected_by_most and not self._reported):
+        is_excluded = is_rejected_by_most and not self._reported
+        if is_fresh or is_excluded:
             self._expelled(reason)
 
     def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
@@ -598,6 +606,7 @@ class PeerStreams:
             older.close()
         stream = self._streams[identity] = PeerStream(hello, self._receive)
         self._reported.add(identity)
+        # Older releases do not report this field.
         plaintext = hello.accepts_plaintext if hello.HasField("accepts_plaintext") else None
         self._post(PeerConnected(identity, plaintext))
         self._send_bootstrap(stream)
