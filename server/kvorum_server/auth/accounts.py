@@ -63,7 +63,9 @@ class AccountTable:
     """The revoked certificates, keyed by serial number. They are rejected even if auth is disabled.
     """
     token_ends: dict[bytes, int] = field(default_factory=dict)
-    """The expiry times of renewed tokens, by their claims. The catalog changes it in place."""
+    """The expiry times of renewed tokens, keyed by the signed part of the token. Unlike the other
+    fields, this dictionary is changed in place.
+    """
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:
@@ -161,7 +163,7 @@ class AccountTable:
         if len(self.users) >= USERS_MAX:
             raise CatalogRejection(f"there are {USERS_MAX} users already; remove one first")
         for role in command.roles:
-            self._role(role)
+            self._role(role)  # raises if the role does not exist
         user = User(
             name=command.name,
             number=self.state.last_number + 1,
@@ -202,7 +204,7 @@ class AccountTable:
 
     def _add_role(self, name: str) -> None:
         if name in self.roles:
-            return
+            return  # the command may be a retry
         check_name("role", name)
         if len(self.roles) >= ROLES_MAX:
             raise CatalogRejection(f"there are {ROLES_MAX} roles already; remove one first")
@@ -322,8 +324,8 @@ def check_password(password: PasswordHash) -> None:
     """
     cost = password.cost
     memory = 128 * cost * password.block_size  # RFC 7914
-    is_power = cost & (cost - 1) == 0
-    if not is_power or not COST_MIN <= cost <= COST_MAX or not 0 < memory <= MEMORY_MAX:
+    is_power_of_two = cost & (cost - 1) == 0
+    if not is_power_of_two or not COST_MIN <= cost <= COST_MAX or not 0 < memory <= MEMORY_MAX:
         raise CatalogRejection(
             f"the scrypt cost of a password hash must be a power of two from {COST_MIN} to "
             f"{COST_MAX}, and the hash must need 1 to {MEMORY_MAX} bytes of memory"

@@ -36,6 +36,7 @@ class Attempts:
     def wait_seconds(self, address: str, now: float) -> float:
         """Return how long `address` must wait before its next login attempt."""
         remaining = self._expires_at.get(source_of(address), now) - now
+        # After FAILURES_MAX - 1 failures, one more attempt is still allowed without waiting.
         return max(0.0, remaining - (FAILURES_MAX - 1) * SECONDS_PER_FAILURE)
 
     def failed(self, address: str, now: float) -> None:
@@ -60,4 +61,4 @@ def source_of(address: str) -> str:
         return address
     parsed = IPv6Address(address.partition("%")[0])
     mapped = parsed.ipv4_mapped
-    return str(mapped) if mapped else parsed.exploded[:19]
+    return str(mapped) if mapped else parsed.exploded[:19]  # the first four groups

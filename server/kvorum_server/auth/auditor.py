@@ -49,7 +49,9 @@ class AuditRecord:
     user: int
     """The numeric id of the user who sent the request, or 0 if no user is recorded."""
     what: str
+    """The name of the operation."""
     about: dict[str, object] = field(default_factory=dict)
+    """The details of the operation, such as its keys."""
     outcome: str = "done"
     """Either "done", "refused", or "unknown" if the command may still be applied."""
     reason: str = ""
@@ -120,6 +122,7 @@ class Auditor:
             if group != CATALOG_GROUP and not self._is_audited(submission, result):
                 continue
             error = result.error
+            # A rejected `decide` is recorded, because a failed commit aborts its transaction.
             if error.code in (LOCKED, WINDOW_EXCEEDED) and not submission.HasField("decide"):
                 continue  # the command did not run, and the client retries it
             if error.code == UNCERTAIN:
@@ -160,10 +163,13 @@ class Auditor:
         return any(_overlaps(key, end, self._prefixes) for key, end in written(submission, result))
 
     def _is_replay(self, group: GroupId, submission: Submission, outcome: object) -> bool:
-        """Return whether this node has recorded `submission` with the same `outcome`."""
+        """Return whether this node has recorded `submission` with the same `outcome`. If it has
+        not, remember the pair for later calls.
+        """
         # The state machine also detects retries, but that is not enough here: the leader of the
         # first attempt may have failed before it recorded that attempt.
         is_step = submission.HasField("prepare") or submission.HasField("decide")
+        # Without one of these ids, a retry cannot be distinguished from a new command.
         if not (submission.session or submission.request.id or is_step):
             return False
         sender = group, submission.principal, submission.session
@@ -179,7 +185,9 @@ class Auditor:
 
 def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
     """Return whether a key or range, or the name in a recipe's key, overlaps one of `prefixes`."""
-    if key < FIRST_KEY and not key.startswith(prefixes) and (end or _recipe_of(key, end)):
+    is_other_internal_key = key < FIRST_KEY and not key.startswith(prefixes)
+    # `subject_of` would turn a single key that belongs to no recipe into the range of all keys.
+    if is_other_internal_key and (end or _recipe_of(key, end)):
         key, end = subject_of(key, end)
     return key.startswith(prefixes) or any(
         key < prefix and (prefix < end or end == TO_THE_END) for prefix in prefixes
@@ -301,9 +309,9 @@ def _fields(message: Message, names: Sequence[str] = ()) -> dict[str, object]:
     found: dict[str, object] = {}
     for description, value in message.ListFields():
         name = description.name
-        if name in ("value", "password") or (names and name not in names):
-            continue
-        found[name] = _readable(value)
+        is_wanted = not names or name in names
+        if is_wanted and name not in ("value", "password"):
+            found[name] = _readable(value)
     return found
 
 

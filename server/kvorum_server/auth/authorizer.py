@@ -76,8 +76,8 @@ class Authorizer:
         """Return the user id to log with `submission`: the sender's, or 0 for a revocation by a
         user that may revoke any lease.
         """
-        # Only its owner can revoke a lease. A user that can write all keys may revoke any lease, so
-        # the command is logged without a user.
+        # The state machine lets a user revoke only its own leases. A user that can write all keys
+        # may revoke any lease, so the command is logged without a user.
         if submission.HasField("lease_revoke") and self._permissions.may_write(*EVERYTHING):
             return 0
         return self._number
@@ -132,7 +132,8 @@ class Authorizer:
         """Return an error if the user may not run this client command, or None."""
         if self._group == CATALOG_GROUP:
             change = submission.set_password
-            # A user may replace its password, but not add one: that would outlive its certificate.
+            # A user may replace its own password. A user that has only a certificate may not add a
+            # password, because the password would outlive the certificate.
             if change.name and change.name == self._password_owner and change.HasField("password"):
                 return None
             error = authorize_catalog_command(self._permissions, submission)
@@ -167,9 +168,12 @@ def unconfirmed(reason: str) -> Error:
 
 
 def _lists_locks(query: Range) -> bool:
+    # A count ignores `readable_bounds`, so it would include locks that the user may not read.
     return not (query.count_only or query.with_total) and spans_locks(query.key, query.range_end)
 
 
 def _may_grant_lease(submission: Submission) -> bool:
     arm = submission.WhichOneof("command")
-    return arm in ("lease_grant", "txn") or (arm == "put" and submission.put.ttl_ms > 0)
+    if arm == "put":
+        return submission.put.ttl_ms > 0
+    return arm in ("lease_grant", "txn")

@@ -52,7 +52,9 @@ def authorize_command(
             return None
         case "compact":
             compact = submission.compact
-            # Below feature level 7, the mode is ignored and the revision would be compacted.
+            # etcd's Defragment sends this command, and requires only the capability. `revision`
+            # must be 0, because below feature level 7 the mode is ignored and that revision would
+            # be compacted.
             if compact.mode == compact.DELETE_HIDDEN and not compact.revision:
                 return authorize_capability(permissions, "members")
             return _write(permissions, *EVERYTHING)
@@ -135,6 +137,7 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
         case "reserve":
             return _check_part(permissions, query.reserve.part)
         case "lease":
+            # Without a `limit`, the result lists no keys.
             if query.lease.limit and not _has_all(
                 permissions.may_read, query.lease.lease, lease_keys
             ):
@@ -253,6 +256,7 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
 
 def _check_part(permissions: Permissions, part: TransactionPart) -> Error | None:
     """Check a transaction's reads and writes in one partition."""
+    # A backup blocks all writes.
     if part.everything and (denial := authorize_capability(permissions, "backup")):
         return denial
     for read in part.reads:

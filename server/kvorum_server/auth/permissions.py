@@ -85,7 +85,7 @@ def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
     for start, end in sorted((grant.key, _end_of(grant)) for grant in grants):
         if len(bounds) % 2:  # the last range is unbounded
             break
-        if end and end <= start:
+        if end and end <= start:  # the range is empty
             continue
         if not bounds or start > bounds[-1]:
             bounds += (start, end)
@@ -109,7 +109,8 @@ def _covers(bounds: tuple[bytes, ...], key: bytes, range_end: bytes) -> bool:
     position = bisect_right(bounds, key)
     if not position % 2:
         return False
-    # A range that ends before its start is empty. Only its start key is checked.
+    # The granted range is unbounded, or the request is for a single key.
     if position == len(bounds) or not range_end:
         return True
+    # A requested range that ends before its start is empty, and passes this check.
     return range_end != TO_THE_END and range_end <= bounds[position]

@@ -31,9 +31,9 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     if key >= FIRST_KEY:
         return key, range_end
     kind, name, rest = _parts(key)
-    if not kind[:1].isalpha() or not name:
+    if not kind[:1].isalpha() or not name:  # not the key of a recipe
         return EVERYTHING
-    # Any suffix may follow the name, so this is the upper bound of the recipe's keys.
+    # Raising the zero byte after the name to 1 gives the upper bound of the recipe's keys.
     recipe_end = key[: len(key) - len(rest) - 1] + b"\x01"
     if range_end == TO_THE_END or range_end > recipe_end:
         return EVERYTHING

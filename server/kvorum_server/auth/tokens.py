@@ -20,6 +20,7 @@ from kvorum_proto.wire.rules import TOKEN_EXPIRED
 from kvorum_server.auth.accounts import AccountTable
 
 _CLAIMS = struct.Struct(">BQQQ")
+"""The signed part of a token: its kind, the user's id, the password version and the expiry time."""
 _FIXED, _RENEWABLE = 1, 2
 """The first byte of a token. Releases before 0.4 ignore it."""
 _SIGNATURE_BYTES = 32
@@ -35,7 +36,7 @@ class InvalidToken(Exception):
 
 
 class UnknownToken(InvalidToken):
-    """A token is invalid unless this node has missed a new signing key or a renewal."""
+    """A token seems invalid, but this node may have missed a new signing key or a renewal."""
 
 
 class NewerToken(InvalidToken):
@@ -67,7 +68,9 @@ def make_token(
 
 
 def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
-    """Return the user that a login token identifies. Raise InvalidToken if it is invalid."""
+    """Return the user that a login token identifies, or raise InvalidToken. The caller must check
+    that the returned password version is still current.
+    """
     number, password_version, _ = _verify(accounts, token, log_time)
     if number == RESCUE_NUMBER:
         return RESCUE
@@ -103,7 +106,7 @@ def due_renewal(
 
 def _decode(token: str) -> bytes:
     try:
-        return urlsafe_b64decode(token + "=" * (-len(token) % 4))
+        return urlsafe_b64decode(token + "=" * (-len(token) % 4))  # restore the padding
     except ValueError:  # invalid base64, or a non-ASCII character
         return b""
 
