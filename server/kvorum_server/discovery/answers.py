@@ -107,7 +107,7 @@ class DnsResponder:
         name, kind = first_question.name, first_question.rdtype
         if question.opcode() != Opcode.QUERY:
             return DnsReply(Rcode.NOTIMP)
-        if question.edns > 0:
+        if question.edns > 0:  # only version 0 of EDNS exists
             return DnsReply(Rcode.BADVERS)
         zone = next(filter(name.is_subdomain, self._zones), None)
         if zone is None or first_question.rdclass != RdataClass.IN or kind in WHOLE_ZONES:
@@ -172,7 +172,7 @@ def _encode(question: Message, reply: DnsReply, size_max: int) -> bytes:
         to_bytes(first_question.name) + _KINDS.pack(first_question.rdtype, first_question.rdclass)
     ]
     options = b""
-    if question.edns >= 0:
+    if question.edns >= 0:  # -1 means that the query does not use EDNS
         options = _OPTIONS.pack(0, RdataType.OPT, UDP_BYTES_MAX, reply.rcode >> 4, 0, 0, 0)
     available = size_max - _HEADER.size - len(parts[0]) - len(options)
     flags = (

@@ -185,12 +185,12 @@ class TcpConnection(asyncio.Protocol):
         del self._received[:end]
         answer = self._server.answer_over_tcp(query, self._source)
         if answer is None:
-            self._transport.close()
+            self._transport.close()  # unlike `self.close`, this sends the earlier responses
             return
         self._transport.write(len(answer).to_bytes(LENGTH_BYTES, "big") + answer)
         self._idle_timer.cancel()
         self._idle_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
-        # Answer one query per event loop iteration, and do not buffer more input meanwhile.
+        # Answer one query per event loop iteration, and read no more until the buffer is used up.
         self._transport.pause_reading()
         self._loop.call_soon(self._answer_next)
 

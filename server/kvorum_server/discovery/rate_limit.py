@@ -56,6 +56,7 @@ class RateLimit:
             self._total = 0
             self._networks.clear()
         network = network_of(source)
+        # The number of the network's earlier queries above its limit; negative below the limit.
         excess = self._networks[network] - self._network_max
         if excess >= 0:
             self._networks[network] += 1

@@ -108,7 +108,7 @@ class Records:
         target = own
         try:
             address = ipaddress.ip_address(node.host)
-        except ValueError:
+        except ValueError:  # the host is a name
             target = _host_name(node.host)
             if target is None:
                 return

@@ -152,6 +152,7 @@ async def find_nodes(text: str) -> dict[str, str]:
         # Prefer the host name, which stays valid if the node's IP address changes. But if a
         # specific DNS server was queried, other nodes may be unable to resolve that name.
         address = record.address if service.server else f"{record.target}:{port}"
+        # If a node has several records, all nodes must choose the same one.
         addresses[name] = min(address, addresses.get(name, address))
     return addresses
 
