@@ -204,9 +204,10 @@ class Backend:
     def check_credentials(self, method: str) -> None:
         """Raise a KvorumError if the caller may no longer use `method`.
 
-        Call this after waiting for the caller, because requests are forwarded without its token.
+        Call this after waiting for the caller. Its token may have become invalid during the wait,
+        and requests are forwarded without that token.
         """
-        error = self._shared.guard.authorize(method, self.remote, True)
+        error = self._shared.guard.authorize(method, self.remote, is_recheck=True)
         if error is not None:
             raise from_wire(error)
 
@@ -294,7 +295,9 @@ class Backend:
     ) -> wire.Result:
         """Run the read-only txn in `batch`, as a query if all nodes support that."""
         if self.level < TXN_QUERY_LEVEL:
-            return await self.command(group, batch, timeout, True, timeout_max)
+            return await self.command(
+                group, batch, timeout, is_idempotent=True, timeout_max=timeout_max
+            )
         return await self.query(
             group, wire.Query(txn=batch.submissions[0].txn), timeout, timeout_max
         )

@@ -178,7 +178,8 @@ class Gateway:
 
     def backend(self, caller: RemoteCaller) -> Backend:
         """Return the backend for the calls of an authorized client."""
-        # A command's origin is stored in the log, so it is omitted where nothing can use it.
+        # A command's origin is stored in the log, so it is omitted if this node has neither an
+        # audit log nor TLS.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
         origin = self._origin(caller) if may_be_audited else ""
         return Backend(self._shared, caller, self._guard.identity(caller), origin)

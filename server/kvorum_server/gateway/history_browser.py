@@ -106,6 +106,7 @@ async def read_change(
 def _parse_span(text: str, timeline: Timeline) -> Span:
     if found := re.fullmatch(r"(\d{1,9})\.(\d{1,18})\.(\d{1,18})", text):
         span = Span(*map(int, found.groups()))
+        # The first write to a partition has revision 2.
         if span.group in timeline.groups and 1 < span.first <= span.last:
             return span
     raise InvalidRequest(f"the span {text!r} is invalid; give PARTITION.FIRST.LAST")

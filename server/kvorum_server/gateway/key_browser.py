@@ -1,7 +1,8 @@
 """Reads and writes keys and leases for the dashboard.
 
 Keys and values are sent as base64, and the browser formats them. Lease ids are sent as strings,
-because JavaScript rounds large integers.
+because JavaScript rounds large integers. Reads with ``max_staleness=0`` accept any replica, however
+stale, so they work without a quorum.
 """
 
 from base64 import b64encode
@@ -58,6 +59,7 @@ async def list_keys(
         )
         rows = [_row(entry) async for entry in level]
     else:
+        # A prefix that is empty or has only 0xFF bytes has no upper bound.
         end = prefix_end(prefix) if prefix.strip(b"\xff") else None
         start = prefix if last is None else last + b"\x00"
         items = client.scan(start, end, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS)
@@ -103,6 +105,7 @@ def _row(entry: LevelEntry) -> Json:
     row: Json = {"key_base64": encode(entry.key), "is_prefix": entry.is_prefix}
     if (item := entry.item) is None:
         return row
+    # A character has up to 4 bytes in UTF-8.
     text = item.value[: 4 * PREVIEW_BYTES].decode("utf-8", "backslashreplace")
     return {
         **row,
@@ -163,6 +166,7 @@ async def write_key(
         if result.succeeded:
             return {"revision": result.revision}
     else:
+        # Only the mod revision of `expected` is compared.
         expected = Item(key, b"", 0, revision, 0) if revision else None
         with suppress(Conflict):
             written = await client.compare_and_set(key, value, expected=expected, keep_ttl=keep_ttl)

@@ -43,6 +43,7 @@ class StreamLimit:
         self._node = node
         self._user = user
         self._connection = connection
+        # Only the number of calls is limited, so each call counts as 0 bytes.
         self._shares = FairShareLimiter(requests_max=node[1], bytes_max=1)
         self._by_user: Counter[int] = Counter()
 
@@ -125,6 +126,7 @@ class Limits:
         """
         if self._calls.take(connection, 1, size_bytes, urgent=urgent):
             return
+        # A call may wait only if it is its size, not the number of calls, that exceeds the limit.
         has_few_calls = 2 * (self._calls.requests + self._waiting_calls) < self._calls_max
         fits = self._waiting_bytes + size_bytes <= REQUEST_BYTES_MAX
         if not (has_few_calls and fits and await self._wait(connection, size_bytes, timeout)):
@@ -137,6 +139,7 @@ class Limits:
         self._waiting.setdefault(connection, {})[admitted] = size_bytes
         self._waiting_calls += 1
         self._waiting_bytes += size_bytes
+        # On timeout, the call is not admitted.
         timer = loop.call_later(timeout, self._stop_waiting, connection, admitted, False)
         try:
             return await admitted
@@ -147,7 +150,7 @@ class Limits:
             raise
         finally:
             timer.cancel()
-            self._stop_waiting(connection, admitted, False)
+            self._stop_waiting(connection, admitted, is_admitted=False)
 
     def _stop_waiting(
         self, connection: str, admitted: "asyncio.Future[bool]", is_admitted: bool
@@ -170,6 +173,7 @@ class Limits:
         while self._waiting:
             waiter, queue = next(iter(self._waiting.items()))
             admitted, size_bytes = next(iter(queue.items()))
+            # A future that is already done was cancelled, and only has to be removed.
             if not admitted.done() and not self._calls.take(waiter, 1, size_bytes):
                 return
-            self._stop_waiting(waiter, admitted, True)
+            self._stop_waiting(waiter, admitted, is_admitted=True)

@@ -40,11 +40,12 @@ class LocalCommits:
             if commit > replica.consensus.commit:
                 self._post(CommitReported(group, term, commit, is_awaited=False))
         for _ in range(POLLS_MAX):
+            # An entry of the reporter's term at that index is the committed entry.
             if replica.consensus.commit >= commit or replica.consensus.log.term_of(commit) == term:
                 self._receives_late.discard(group)
                 return
             if group in self._receives_late or replica.disk_full:
-                break
+                break  # a replica with a full disk receives no entries
             await asyncio.sleep(POLL_SECONDS)
         self._receives_late.add(group)
 
@@ -54,11 +55,11 @@ class LocalCommits:
         commit, term = self._reported.get(group, (0, 0))
         if replica is None or group in self._receives_late:
             return
-        if replica.consensus.log.durable >= commit:
+        if replica.consensus.log.durable >= commit:  # the replica has caught up
             self._applies_late.discard(group)
         for poll in range(POLLS_MAX):
             if replica.applied[0] >= commit or group in self._applies_late:
                 return
             self._post(CommitReported(group, term, commit, is_awaited=True))
-            await asyncio.sleep(POLL_SECONDS if poll else 0)
+            await asyncio.sleep(POLL_SECONDS if poll else 0)  # one turn may suffice
         self._applies_late.add(group)

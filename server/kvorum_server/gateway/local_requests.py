@@ -92,7 +92,7 @@ class LocalRequests:
         if not is_local:
             self._caller.submit(call)
             return False
-        batch = self._batch(group, False)
+        batch = self._batch(group, is_urgent=False)
         batch.query_ids.append(self._register(call, now))
         batch.queries.append(query)
         batch.query_bytes += query.ByteSize()
@@ -194,14 +194,17 @@ class LocalRequests:
             pending.fail(call, UnknownOutcome(reason) if is_uncertain else failure)
 
     def keep_history_reads(self, group: int, now: float) -> None:
-        """Restart the wait of the reads that may need history which only this replica holds."""
+        """Restart the WAIT_SECONDS_MAX timeout of the reads in `group` that may need compacted
+        history. Only this node's replica keeps that history for them, so another node could fail
+        them.
+        """
         for call in self.pending.values():
             is_read = isinstance(call, QueryCall) and call.query.range.includes_compacted
             if is_read and call.route.group == group:
                 call.sent_at = now
 
     def _sweep(self) -> None:
-        self._flush()  # a request must not be sent after it has been given up
+        self._flush()  # first, so that no request is sent here after the library has taken it over
         now = self._loop.time()
         overdue = [key for key, call in self.pending.items() if self._is_overdue(call, now)]
         self._stop_scans(overdue, now)
@@ -209,7 +212,7 @@ class LocalRequests:
         self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep) if self.pending else None
 
     def _is_overdue(self, call: Request, now: float) -> bool:
-        if call.arm == "range" and call.promise.done():
+        if call.arm == "range" and call.promise.done():  # cancelled, so stop the replica's scan
             return True
         if self._is_scanning(call, now):  # another node would have to start over
             return bool(now >= call.deadline)

@@ -59,7 +59,8 @@ class ForwardingCaller(Caller):
         if idempotent:
             call.encode_alone(repeatable=True)
         if any(submission.HasField("decide") for submission in batch.submissions):
-            # A local rejection is retried, and the retry would report an abort, not its cause.
+            # Skip the local replica. If it rejected the `decide`, the command would be retried, and
+            # the retry would report an abort instead of the cause.
             self.submit(call)
         else:
             self.local.command(call, loop.time())

@@ -88,7 +88,7 @@ class OpenStreams:
                 def interrupt(error: Error | None) -> None:
                     if not reasons:
                         reasons.append(error)
-                        scope.reschedule(0)
+                        scope.reschedule(0)  # a past deadline cancels the block
 
                 with self.hold(method, caller, identity, interrupt, is_endless=True):
                     await serve()
@@ -122,7 +122,7 @@ class OpenStreams:
     def check_credentials(self) -> None:
         """End the calls whose credentials are no longer valid."""
         for (method, caller, is_anonymous), calls in list(self._calls.items()):
-            error = self._guard.authorize(method, caller, True)
+            error = self._guard.authorize(method, caller, is_recheck=True)
             if error is None and is_anonymous and self._guard.identity(caller) is not None:
                 error = Error(
                     code=UNAVAILABLE,

@@ -32,8 +32,8 @@ Json = dict[str, Any]
 
 
 async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Json:
-    """Return the nodes, partitions, problems and unfinished transactions. A `denial` message
-    replaces the transactions.
+    """Return the nodes, partitions, problems and unfinished transactions. `denial` is the reason
+    why the user may not list transactions, if that is already known.
     """
     status, (transactions, refusal) = await asyncio.gather(
         client.cluster_status(activity=True, timeout=STATUS_SECONDS), _transactions(client, denial)
@@ -68,7 +68,7 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
     nodes = [
         _node(member, status_by_node.get(identity), status, without_quorum)
         for identity, member in members.items()
-        if not member.expected
+        if not member.expected  # an expected member has not joined yet
     ]
     return {
         "cluster": first.cluster_id.hex() if first else "",

@@ -1,7 +1,8 @@
 """Reads the state of locks, elections and queues from their internal keys, for the dashboard.
 
 All reads use the viewer's permissions. A listing requires permission to read all keys, and a single
-lock, election or queue requires permission to read its name. Any replica may respond.
+lock, election or queue requires permission to read its name. Any replica may respond,
+however stale (``max_staleness=0``).
 """
 
 import asyncio
@@ -41,9 +42,10 @@ async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes
     found: list[tuple[str, RecipeKey]] = []
     for kind in KINDS[view]:
         stem = RecipeKey(b"\x00%s\x00" % kind.encode())
+        has_keys_after = after < stem or after.startswith(stem)
         if name:
             found.append((kind, recipe_prefix(kind, name)))
-        elif len(found) <= NAMES_MAX and (after < stem or after.startswith(stem)):
+        elif has_keys_after and len(found) <= NAMES_MAX:  # one extra name reveals a next page
             level = client.list_level(
                 stem,
                 b"\x00",

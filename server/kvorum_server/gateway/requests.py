@@ -103,7 +103,7 @@ def _fill_put(command: wire.Submission, request: api.PutRequest) -> bytes:
     put = command.put
     key = checked_key(request.key)
     put.key, put.value = key, request.value
-    if request.lease or request.ttl_ms or request.previous:
+    if request.lease or request.ttl_ms or request.previous:  # faster for a plain put
         put.lease = request.lease
         put.ttl_ms = request.ttl_ms
         put.previous = request.previous
@@ -135,7 +135,7 @@ def _fill_compare_and_set(command: wire.Submission, request: api.CompareAndSetRe
     elif request.expected_revision:
         expected.mod_revision = request.expected_revision
     else:
-        expected.version = 0
+        expected.version = 0  # the key must not exist
     command.txn.success.add().put.CopyFrom(wire.Put(key=key, value=request.value))
     command.txn.failure.add().range.key = key
     return key
@@ -177,6 +177,7 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
             check_txn(operation.txn, depth + 1)
         else:
             keys.append(getattr(operation, kind).key)
+    # `checked_key` raises for a reserved key, and returns an empty key unchanged.
     if not all(map(checked_key, keys)):
         raise InvalidRequest(
             "a key of the txn is empty; give every compare and operation a non-empty key "

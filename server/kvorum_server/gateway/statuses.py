@@ -158,6 +158,7 @@ ETCD_BY_RULE = {
     "lease_ttl_ms_max": LEASE_TTL_TOO_LARGE,
     "session_bytes_max": TOO_MANY_REQUESTS,
 }
+"""etcd's errors for violations of specific rules and limits. They override STATUS_BY_ERROR."""
 
 
 def error_status(error: KvorumError) -> ErrorStatus:

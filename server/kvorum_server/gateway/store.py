@@ -82,10 +82,11 @@ async def serve_write(
         if request_id:
             add_request_id(command, request_id)
             await _check_request_ids_level(backend, timeout)
+        # A txn with a request id must run as a command, because only a command stores its result.
         if key is None and not request_id and is_read_only(command.txn):
             result = await backend.read_txn(group, batch, timeout)
         else:
-            result = await backend.command(group, batch, timeout, bool(request_id))
+            result = await backend.command(group, batch, timeout, is_idempotent=bool(request_id))
         # The write is applied. If the reads below fail, do not suggest a retry with the same id.
         request_id = ""
         if key is None and has_truncated_reads(command.txn, result.txn):
@@ -164,6 +165,7 @@ class Streams:
 
     async def watch(self, backend: Backend, message: bytes, context: TaskCall) -> None:
         """Handle ``Watch``."""
+        # Count the call while it may wait for the partition table. Later, `serve_watch` counts it.
         with backend.count_watches(), backend.embedded() as client:
             request = parse(api.WatchRequest, message, backend.config)
             if request.from_revision and request.resume:

@@ -321,7 +321,7 @@ class Subscription:
         """
         for position in self.positions:
             if position in self._relays:
-                self._relays[position].request_progress(0)
+                self._relays[position].request_progress(delay_seconds=0)
             elif self._stream is not None:
                 self._watches.request_progress(self._stream, position.group)
 
@@ -363,6 +363,8 @@ class Subscription:
             if not self._deliver(self.positions[number - 1], self._encoder.shared_batch_of(events)):
                 return
         for number, error in watched.ended:
+            # BUSY reports a limit of this node. The other retryable errors mean that the local
+            # replica cannot serve the watch, but another node may.
             if error.code not in RETRYABLE_CODES or error.code == BUSY:
                 self._fail(from_wire(error))
             else:
@@ -382,7 +384,8 @@ class Subscription:
         the subscription is still attached.
         """
         if position.to_skip:
-            # A client's event ID may count too many events, so later revisions are never skipped.
+            # `to_skip` can come from a REST client's event ID and be too high. Events of later
+            # revisions are therefore never skipped.
             repeated = batch.events[: position.to_skip]
             count = sum(event.item.mod_revision <= position.revision for event in repeated)
             events = batch.events[count:]
@@ -408,9 +411,11 @@ class Subscription:
         else:
             self._relays[position] = relay
             if self._on_progress is not None:
-                relay.request_progress(0)  # the replica may have left a request unanswered
+                # The local replica may have left a progress request unanswered.
+                relay.request_progress(delay_seconds=0)
 
     def _relay(self, position: Position) -> None:
+        # Without new events, the next progress request is delayed to avoid a busy loop.
         delay_seconds = PROGRESS_RETRY_SECONDS
         try:
             # Delivery can detach the subscription, which closes and removes the relay.

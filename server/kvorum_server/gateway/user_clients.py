@@ -18,7 +18,7 @@ UNUSED_SECONDS = 60.0
 
 ClientKey: TypeAlias = tuple[int, bool] | None
 """(user id, whether the user logged in with a password), or None while auth is disabled. The two
-kinds of login cannot share a client, because a password change invalidates only one.
+kinds of login cannot share a client, because a password change does not affect a certificate login.
 """
 
 
@@ -29,9 +29,9 @@ def key_of(identity: Identity | None) -> ClientKey:
 class UserClients:
     """A cache of one ``NodeClient`` per user, with which the node sends that user's requests.
 
-    Clients are created on demand with `create`. Their number is limited to a quarter of
-    `connections_max`, because each holds a stream at the leaders. Above that, the least recently
-    used idle clients are closed.
+    Clients are created on demand with `create`. Each holds a stream at the leaders, so their number
+    is limited to a quarter of `connections_max`, or to USERS_KEPT if that is more. Above the limit,
+    the least recently used idle clients are closed.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class UserClients:
         if client is None:
             if self._is_closed:
                 raise ClientClosed("the node is stopping")
-            self._close_idle(self._clients, self._clients_max - 1)
+            self._close_idle(self._clients, self._clients_max - 1)  # make space for the new one
             client = self._clients[key] = self._create(identity)
             self._start_timer()
         self._clients.move_to_end(key)
@@ -98,6 +98,7 @@ class UserClients:
             self._timer = asyncio.get_running_loop().call_later(UNUSED_SECONDS, self.close_unused)
 
     def _close_idle(self, candidates: Iterable[ClientKey], kept: int) -> None:
+        """Close idle `candidates`, in order, until at most `kept` clients remain."""
         clients = self._clients
         idle = (
             key

@@ -24,6 +24,7 @@ def encode_changes(events: list[WatchEvent]) -> bytes:
     """Encode `events` as a ``Changes`` message without its ``resume`` field."""
     message = api.Changes()
     for event in events:
+        # A deleted key has version 0.
         kind = api.Change.PUT if event.item.version else api.Change.DELETE
         change = message.changes.add(kind=kind, item=event.item)
         if event.HasField("previous"):
@@ -114,7 +115,7 @@ async def serve_watch(
     with backend.count_watches(len(starts)):
         await on_start(watch._wanted, starts)
         if post_existing is not None:
-            source = (tuple(sorted(starts)), False)
+            source = (tuple(sorted(starts)), False)  # the scan must not be stale
             await backend.send_pages(watch._items_before(starts), source, output, post_existing)
         await WatchCall(output, subscribe).run(
             backend.config.watch_progress_interval_ms / 1000,
@@ -138,6 +139,7 @@ class WatchCall:
         that ended the watch.
         """
         self._is_quiet = False
+        """Whether nothing was delivered since the last check, half a progress interval ago."""
 
     async def run(
         self, progress_seconds: float, silence_seconds_max: float, is_current: Callable[[int], bool]
