@@ -47,6 +47,7 @@ class SharedBuffers:
         """Record a call's new buffer size. Above the limit, abort the calls that have held memory
         for too long, and then `call` if that frees too little.
         """
+        # The budget can only release a call entirely, so a smaller buffer is added again.
         if new_bytes < old_bytes:
             self.budget.release(call, old_bytes)
             old_bytes = 0
@@ -109,7 +110,7 @@ class ApiCalls:
         limit = self._waiting_calls if is_waiting else self._other_calls
         with limit.hold(backend.connection, backend.limited_user()):
             if isinstance(request.transport, PlainCall):
-                request.transport.leave_queue()
+                request.transport.leave_queue()  # lets a queued request start
             self.running += 1
             try:
                 yield
@@ -154,7 +155,7 @@ class HttpExchange:
     async def wait_for_capacity(self, size: int) -> None:
         """Wait until a response message of `size` bytes may be queued."""
         while not self.can_send(size):
-            if self.can_send(0):
+            if self.can_send(0):  # only the node's shared buffers are full
                 await self._buffers.has_capacity.wait()
             else:
                 self._has_drained.clear()

@@ -39,7 +39,7 @@ class BodyReader:
         """Allow another `bytes_max` bytes, for the next message of a request stream."""
         self._received_bytes = self._returned_bytes = 0
         if self._inflater is not None:
-            self._inflater.members = 1
+            self._inflater.members = 1  # restarts the limit on gzip members too
 
     async def read_all(self) -> bytes:
         """Return the whole body. Raise like :meth:`read`."""

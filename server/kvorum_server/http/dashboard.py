@@ -189,7 +189,7 @@ class Dashboard:
     @contextlib.asynccontextmanager
     async def _shared_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
         backend = self._gateway.backend(caller)
-        async with backend.admitted(0):
+        async with backend.admitted(size_bytes=0):
             with backend.embedded() as client:
                 yield client
 
@@ -197,7 +197,7 @@ class Dashboard:
     async def _history_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
         # A history may have to be read in full, so only one is read at a time.
         async with (
-            self._gateway.backend(caller).admitted(0),
+            self._gateway.backend(caller).admitted(size_bytes=0),
             self._history_lock,
             self._gateway.watching_client(caller) as client,
         ):
@@ -269,7 +269,9 @@ class Dashboard:
 
 
 def _status_of(error: KvorumError) -> int:
-    """Return REST's status for `error`, limited to those that the dashboard's API has released."""
+    """Return the REST API's status for `error`, mapped to the statuses that the dashboard's API has
+    always used.
+    """
     if isinstance(error, Compacted):
         return 400
     if isinstance(error, Conflict):
@@ -326,7 +328,7 @@ def _integer(
     try:
         number = int(text)
     except ValueError:
-        number = lowest - 1
+        number = lowest - 1  # rejected below
     if not lowest <= number <= highest:
         raise_http_error(400, f"{name} is {text!r}; give an integer from {lowest} to {highest}")
     return number

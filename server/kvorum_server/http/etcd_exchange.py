@@ -142,9 +142,10 @@ class JsonExchange(HttpExchange):
         except TimeoutError:
             reason = f"the request body did not arrive within {TRANSFER_SECONDS:g} s; send it again"
             raise EtcdError(kvorum_failure(Status.DEADLINE_EXCEEDED, reason)) from None
+        # The credentials may have become invalid while the body was arriving.
         if error := self._recheck():
             raise EtcdError(failure_of_rejection(error, self.caller))
-        return text or b"{}"
+        return text or b"{}"  # an empty body is an empty request
 
     async def _read_object(self) -> bytes | None:
         while (text := self._splitter.take()) is None:
@@ -201,6 +202,7 @@ class JsonExchange(HttpExchange):
 
     async def _write_only_message(self) -> web.StreamResponse:
         async for part in self._encode(self._unsent[0]):
+            # A short first part is the whole message.
             if len(part) < PART_BYTES and not self._response.prepared:
                 return web.Response(body=part, headers=HEADERS)
             await self._write_promptly(part)

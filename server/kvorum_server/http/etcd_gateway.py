@@ -147,7 +147,7 @@ class JsonGateway:
     async def _health(self, _: web.Request) -> web.Response:
         reason = "; ".join(check.failure for check in self._checks() if check.fails_probe)
         try:
-            self._api.keyspace()
+            self._api.keyspace()  # raises if this node cannot serve etcd's API
         except EtcdError as error:
             reason = reason or error.failure.message
         status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
@@ -161,7 +161,7 @@ class JsonGateway:
         counts.started += 1
         try:
             caller = self._authorize(name, request)
-            recheck = partial(self._guard.authorize, name, caller, True)
+            recheck = partial(self._guard.authorize, name, caller, is_recheck=True)
             exchange = JsonExchange(
                 request, signature, caller, self._calls.buffers, recheck, counts=counts
             )
@@ -197,7 +197,7 @@ class JsonGateway:
             caller = dataclasses.replace(caller, requires_leader=True)
         if error := self._guard.authorize(name, caller):
             raise EtcdError(failure_of_rejection(error, caller))
-        connection.served(name)
+        connection.served(name)  # cancels the connection's timeout
         return caller
 
     def _admit(
@@ -207,5 +207,6 @@ class JsonGateway:
         if requirement_of(name) is NoLogin.PUBLIC:
             # Callers without credentials must not use up the limits of users.
             return contextlib.nullcontext()
+        # Lease renewals do not share the limit of the watches, which could use it up.
         is_waiting = self._api.methods[name].is_endless and name != KEEP_ALIVE
         return self._calls.admit(request, backend, is_waiting=is_waiting)

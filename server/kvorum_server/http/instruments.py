@@ -101,5 +101,5 @@ class Instruments:
             self.outcomes[operation, "refused"] += served.refused
         if served.count > served.refused:
             self.outcomes[operation, "ok"] += served.count - served.refused
-        if served.durable_at and served.agreed_at:
+        if served.durable_at and served.agreed_at:  # only writes have these times
             self.commits.observe(served.agreed_at - served.taken_at)

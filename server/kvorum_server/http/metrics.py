@@ -110,7 +110,7 @@ def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
     )
     # Every code has a series from the start, or rate() would miss its first rejections.
     for name, code in ErrorCode.items():
-        if code:
+        if code:  # 0 is not an error
             refusals.add_metric((name.lower(),), instruments.refusals[code])
     yield refusals
     rejected = CounterMetricFamily(
@@ -367,6 +367,7 @@ def _peer_metrics(status: StatusResponse) -> Iterator[Metric]:
         "kvorum_peer_round_trip_seconds", "Network round-trip time to a peer.", labels=("peer",)
     )
     for member in status.members:
+        # A member that has not joined yet has the identity 0.
         if member.identity in names and member.identity not in (0, status.identity):
             connected.add_metric((member.name,), member.connected)
             if member.round_trip_ms:
@@ -457,6 +458,7 @@ def _call_metrics(calls: Mapping[str, CallCounts]) -> Iterator[Metric]:
         labels = (*method.split("/"), CALL_TYPES[streaming_of(method)])
         started.add_metric(labels, counts.started)
         for status, name in CODE_NAMES.items():
+            # OK always has a series. Other codes get one when they first occur.
             if counts.ended[status.value] or status is Status.OK:
                 handled.add_metric((*labels, name), counts.ended[status.value])
     yield started

@@ -88,7 +88,7 @@ class ProbePortProtocol(TrackedProtocol):
             tls_policy=TlsPolicy(),
             drop=transport.abort,
         )
-        self.connection.reached(transport)
+        self.connection.reached(transport)  # marks the connection as established
         self.begin(transport)
 
 
@@ -263,7 +263,7 @@ class HttpServer:
                 {UNAUTHENTICATED: 401, UNAVAILABLE: 503}.get(error.code, 403), error.message
             )
         if connection is not None:
-            connection.served(path)
+            connection.served(path)  # cancels the connection's timeout
 
     def _probes(self) -> list[web.RouteDef]:
         return [

@@ -145,7 +145,7 @@ class RestApi:
                 raise kind(str(rejection)) from None
         if error := self._guard.authorize(path, caller):
             raise from_wire(error)
-        connection.served(path)
+        connection.served(path)  # cancels the connection's timeout
         return caller
 
 

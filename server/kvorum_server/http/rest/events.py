@@ -49,7 +49,7 @@ def encode_events(events: list[WatchEvent]) -> bytes:
 
 def _encode_event(event: WatchEvent) -> bytes:
     item = event.item
-    if item.version:
+    if item.version:  # a deleted key has version 0
         return format_event("put", item_document(item))
     document = {**bytes_field("key", item.key), "mod_revision": item.mod_revision}
     return format_event("delete", document)

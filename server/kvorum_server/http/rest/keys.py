@@ -74,7 +74,8 @@ async def delete_key(call: RestCall) -> web.StreamResponse:
 
 
 def _key_of(call: RestCall) -> bytes:
-    # aiohttp's decoded path is text, so it cannot represent every key.
+    # Decode the raw path after "/v1/kv/", because aiohttp's decoded path is text and cannot
+    # represent every key.
     key = percent_decode(call.request.rel_url.raw_path.split("/", 3)[3])
     if not key:
         raise InvalidRequest("the URL has no key after /v1/kv/; to list keys, GET /v1/kv?prefix=")

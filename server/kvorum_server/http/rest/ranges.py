@@ -164,7 +164,7 @@ async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[in
         try:
             await call.backend.query(group, query, DEFAULT_SECONDS)
         except FutureRevision:
-            pass
+            pass  # a watch may start at a future revision
         except Compacted as error:
             oldest = error.oldest_revision + 1
             message = f"revision {revision} was compacted; the oldest available is {oldest}"
