@@ -139,7 +139,7 @@ class EtcdApi:
     def check_leader(self, now: float) -> None:
         """End the streams that require a leader if this node is cut off. Call this periodically."""
         try:
-            self.keyspace()
+            self.keyspace()  # creates `_leader`
         except EtcdError:
             return
         assert self._leader is not None
@@ -155,7 +155,8 @@ class EtcdApi:
             return context
         # The clients of a failed leader resume their streams here during the election. The Go
         # client logs in first, and gives up its watches if that fails.
-        if (name in self._streams or name.endswith("/Authenticate")) and not leader.is_cut_off:
+        resumes_stream = name in self._streams or name.endswith("/Authenticate")
+        if resumes_stream and not leader.is_cut_off:
             return context
         raise EtcdError(NO_LEADER)
 
@@ -236,8 +237,9 @@ def _interruption(name: str, backend: Backend, error: Error | None) -> Failure:
 
 
 def _for_method(name: str, failure: Failure) -> Failure:
-    # etcd's Go client gives up its watches on any status but UNAVAILABLE, because etcd does
-    # not end a stream whose token is revoked. The client logs in again when it resumes.
+    """Return `failure`, but report bad credentials on a request stream as UNAVAILABLE."""
+    # etcd never ends a stream whose token is revoked, so its Go client gives up its watches on any
+    # status but UNAVAILABLE. The client logs in again when it resumes.
     if failure in (INVALID_TOKEN, USER_EMPTY) and streaming_of(name)[0]:
         return STREAM_NEEDS_LOGIN
     return failure

@@ -244,7 +244,7 @@ class AuthService:
         accounts = await _read_accounts(context)
         if not request.name:
             raise EtcdError(ROLE_EMPTY)
-        if request.name == ROOT:  # it may exist only because it was granted to a user
+        if request.name == ROOT:  # it may exist already, because granting it creates it
             await self._ensure_root_role(context, accounts)
         elif any(role.name == request.name for role in accounts.roles):
             raise EtcdError(ROLE_EXISTS)
@@ -382,6 +382,7 @@ async def _read_accounts(context: Context) -> wire.UsersResult:
 
 
 def _find(candidates: Iterable[Named], name: str, not_found: Failure) -> Named:
+    """Return the user or role called `name`, or raise ``EtcdError(not_found)``."""
     for candidate in candidates:
         if candidate.name == name:
             return candidate

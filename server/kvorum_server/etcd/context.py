@@ -109,6 +109,8 @@ class Context:
         """Run `query` in `group`, by default the partition of etcd's keys."""
         group = self.keyspace.group if group is None else group
         result = await self.backend.query(group, query, self.timeout(), LONG_TIMEOUT_SECONDS)
+        # `any_replica` is set if the local follower has served the query, in which case there is no
+        # new response from the leader.
         if not query.any_replica:
             await self._observe_leader()
         return result

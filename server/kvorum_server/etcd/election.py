@@ -96,7 +96,7 @@ class ElectionService:
         """
         while events := await self._queues.next_events(context, leader.key, b"", after):
             for event in events:
-                if not event.item.version:
+                if not event.item.version:  # the key was deleted
                     return leader
                 leader = etcd.KeyValue()
                 after = event.item.mod_revision

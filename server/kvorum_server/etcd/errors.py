@@ -51,6 +51,7 @@ def failure_of_rejection(error: Error, caller: RemoteCaller) -> Failure:
     if error.code == UNAUTHENTICATED:
         if caller.token:
             return INVALID_TOKEN
+        # There is no token, and the certificate names either an unknown user or none.
         return PERMISSION_DENIED if caller.names.user else USER_EMPTY
     if error.code == DENIED_CODE:
         return PERMISSION_DENIED

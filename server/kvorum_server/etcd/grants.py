@@ -27,7 +27,8 @@ TYPES_OF_ACCESS: Final = {access: kind for kind, access in ACCESS_OF_TYPES.items
 def grant_of(permission: etcd.Permission, keyspace: Keyspace) -> wire.Grant:
     """Return the grant that is equivalent to `permission`. Raise EtcdError if it is invalid."""
     key, end = permission.key, permission.range_end
-    if not key or (end not in (b"", TO_THE_END) and end <= key):
+    is_empty_range = end not in (b"", TO_THE_END) and end <= key
+    if not key or is_empty_range:
         raise EtcdError(INVALID_MANAGEMENT)
     if permission.permType not in ACCESS_OF_TYPES:
         reason = f"{permission.permType} is not a permission type; use READ, WRITE or READWRITE"
@@ -46,9 +47,11 @@ def permission_of(grant: wire.Grant, keyspace: Keyspace) -> etcd.Permission | No
     first, last = keyspace.stored_range(SMALLEST_KEY, TO_THE_END)
     start = max(grant.key, first)
     end = grant.range_end
-    if not keyspace.holds(start) or (end != TO_THE_END and end <= start):
+    is_empty = end != TO_THE_END and end <= start
+    if not keyspace.holds(start) or is_empty:
         return None
-    is_open = end == TO_THE_END or (last != TO_THE_END and end >= last)
+    covers_last_key = last != TO_THE_END and end >= last
+    is_open = end == TO_THE_END or covers_last_key
     key = keyspace.visible_key(start)
     return etcd.Permission(
         permType=kind,

@@ -45,13 +45,13 @@ class Keyspace:
             raise EtcdError(kvorum_failure(Status.FAILED_PRECONDITION, reason))
         self._manager = manager
         self.prefix = b"{" + tag.encode() + b"}" if tag else b""
-        self.group = partition_of(self.prefix, bootstrap.partitions) + 1
+        self.group = partition_of(self.prefix, bootstrap.partitions) + 1  # group 0 is the catalog
         self.cluster_id = int.from_bytes(bootstrap.cluster_id[:8], "big")
         self._term = 1
         self._revision = 1
         self._knows_leader_revision = False
         self.compacted_revision = 0
-        """The highest compaction that this node has acknowledged."""
+        """The highest revision at which this node has acknowledged a compaction to a client."""
 
     # --- Keys ---
 
@@ -68,7 +68,7 @@ class Keyspace:
         deleting all keys does not break kvorum's locks and queues.
         """
         if not key or not range_end:
-            return self.stored_key(key), b""
+            return self.stored_key(key), b""  # raises if `key` is empty
         start = self.prefix + max(key, FIRST_KEY)
         if range_end == TO_THE_END:
             return start, prefix_end(self.prefix)

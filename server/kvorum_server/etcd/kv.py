@@ -56,7 +56,7 @@ class KvService:
         """Delete a key range in one revision, or in several if it is too large for that."""
         if request.range_end and context.keyspace.level >= SWEEP_LEVEL:
             txn = etcd.TxnRequest(success=[etcd.RequestOp(request_delete_range=request)])
-            with contextlib.suppress(RangeTooLarge):
+            with contextlib.suppress(RangeTooLarge):  # then delete it in steps, below
                 outer = await self.txn(context, txn)
                 deleted = outer.responses[0].response_delete_range
                 deleted.header.CopyFrom(outer.header)
@@ -64,13 +64,13 @@ class KvService:
         key, end = context.keyspace.stored_range(request.key, request.range_end)
         response = etcd.DeleteRangeResponse()
         size_bytes = 0
-        identity = _delete_id(context, key, end)
+        delete_id = _delete_id(context, key, end)
         while key:
             batch = wire.CommandBatch()
             delete = batch.submissions.add().delete_range
             delete.key, delete.range_end = key, end
             delete.previous = request.prev_kv
-            delete.id = identity
+            delete.id = delete_id
             try:
                 result = (await context.command(batch)).delete_range
             except KvorumError as error:
@@ -106,7 +106,7 @@ class KvService:
             if operation.HasField("request_range")
         ]
         is_read_only = len(reads) == len(operations)
-        if not reads:
+        if not reads:  # no history has to be held
             return await self._run_txn(context, request, batch, is_read_only)
         while True:
             try:
@@ -132,7 +132,8 @@ class KvService:
             else:
                 result = (await context.command(batch)).txn
         except (RangeTooLarge, LimitExceeded):
-            # The previous values may not have fit into the result. The history has them too.
+            # The previous values may not have fit into the result. Run the txn again without them,
+            # and then read them from the history.
             plain = without_previous(request)
             if plain == request:
                 raise
@@ -180,6 +181,8 @@ class KvService:
     ) -> etcd.CompactionResponse:
         """Hide the history before a revision. With ``physical``, delete it, and wait until this
         node has done so. As in etcd, only ``Defragment`` shrinks the files immediately.
+
+        If the cluster's feature level does not support hiding, the history is always deleted.
         """
         command = batch_of(compact=wire.Compact(revision=request.revision))
         keyspace = context.keyspace

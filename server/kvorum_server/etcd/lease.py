@@ -62,7 +62,7 @@ class LeaseService:
         """Revoke a lease, and wait until all its keys have been deleted."""
         command = batch_of(lease_revoke=wire.LeaseRevoke(lease=request.ID))
         result = (await context.command(command)).lease_revoke
-        if not result.ending:
+        if not result.ending:  # `ending` means that keys remain to be deleted
             return etcd.LeaseRevokeResponse(header=context.header(result.revision))
         query = wire.Query(lease=wire.LeaseQuery(lease=request.ID))
         for _ in range(math.ceil(context.timeout() / POLL_SECONDS)):
@@ -78,7 +78,7 @@ class LeaseService:
         exchange = context.exchange
         backend = context.backend
         leases: list[int] = []
-        with backend.count_watches():
+        with backend.count_watches():  # the stream stays open, like a watch
             while (message := await exchange.read()) is not None:
                 check_size(message, backend)
                 leases.append(parse(etcd.LeaseKeepAliveRequest, message).ID)

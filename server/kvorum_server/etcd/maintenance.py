@@ -109,7 +109,8 @@ class MaintenanceService:
             if request.alarm in (etcd.NONE, alarm)
         ]
         # Clearing an alarm that is not active succeeds, as it does in etcd.
-        if request.action == request.GET or (request.action == request.DEACTIVATE and not alarms):
+        clears_nothing = request.action == request.DEACTIVATE and not alarms
+        if request.action == request.GET or clears_nothing:
             return etcd.AlarmResponse(header=context.header(), alarms=alarms)
         raise EtcdError(AUTOMATIC_ALARMS)
 
@@ -118,7 +119,8 @@ class MaintenanceService:
         alarms = []
         replica = manager.replicas.get(group)
         is_full = manager.disk_full or manager.space.is_over_quota
-        if is_full or (replica is not None and replica.quorum_is_full()):
+        is_quorum_full = replica is not None and replica.quorum_is_full()
+        if is_full or is_quorum_full:
             alarms.append(etcd.NOSPACE)
         if replica is not None and replica.is_leader:
             comparison = replica.state_check.last_result

@@ -119,7 +119,7 @@ class MemoryReservation:
             try:
                 await asyncio.wait([waiting], timeout=self._context.timeout())
             finally:
-                is_late = waiting.cancel()
+                is_late = waiting.cancel()  # true if the task has not finished
             if is_late:
                 raise Busy("the node has too many unsent responses; try again later")
         self._context.backend.check_credentials("etcdserverpb.KV/Range")
@@ -182,9 +182,8 @@ class RangeReader:
         context.keyspace.fill_header(response.header, page.revision)
         selection.add(page)
         needs_pages = bool(page.next_key) and not selection.is_full
-        if not context.exchange.can_send(selection.size_bytes) or (
-            needs_pages and reservation.must_wait
-        ):
+        lacks_slot = needs_pages and reservation.must_wait
+        if not context.exchange.can_send(selection.size_bytes) or lacks_slot:
             return None
         if not page.next_key:
             selection.finish()
@@ -236,7 +235,7 @@ class RangeReader:
         """
         is_reverse = selection.is_reverse
         read = page.count
-        total = page.total if page.HasField("total") else -1
+        total = page.total if page.HasField("total") else -1  # -1 if the replica has not counted
         while page.next_key and not selection.is_full:
             await reservation.acquire()
             page = await _read_past_page(
@@ -271,6 +270,7 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
         if local in (0, reported) and request.revision <= reported:
             query.consistency = wire.Query.STALE
             result = await context.query(query)
+            # The replica may not have applied a compaction that this node has acknowledged.
             if 0 < request.revision < keyspace.compacted_revision:
                 raise EtcdError(COMPACTED)
             if (result.get.revision or result.range.revision) >= reported:
@@ -327,7 +327,8 @@ async def _read_past_page(
     """Read the first page of `span` at its revision, from the local replica if it has that."""
     query = _range_query(span, selection)
     query.range.includes_compacted = True  # the revision was readable when the request started
-    if not 0 < context.keyspace.local_revision < span.revision:
+    is_local_replica_behind = 0 < context.keyspace.local_revision < span.revision
+    if not is_local_replica_behind:
         query.consistency = wire.Query.STALE
     return (await context.query(query)).range
 

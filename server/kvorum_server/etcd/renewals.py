@@ -27,13 +27,14 @@ class Renewal(Pending):
 
 
 class Renewals:
-    """Renews leases. One command has at most `leases_max`."""
+    """Combines renewals into commands of at most `leases_max` leases."""
 
     def __init__(self, leases_max: int) -> None:
         self._leases_max = leases_max
         self._open: dict[object, list[Renewal]] = {}
         """The renewals of the command that has not been sent yet, by user and origin."""
         self._sizes: dict[object, int] = {}
+        """The number of leases in each list of ``_open``."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._in_flight: dict[object, asyncio.Future[None]] = {}
 
@@ -86,7 +87,9 @@ class Renewals:
 
 
 async def _renew_together(context: Context, renewals: list[Renewal]) -> list[int]:
-    """Return the TTLs of all leases, or none if one stream's lease may be delaying the others."""
+    """Return the TTLs of all leases. Return an empty list if one stream's lease may be delaying the
+    others, so that each stream sends its own command.
+    """
     if len(renewals) == 1:
         return await _renew(context, renewals[0].leases)
     leases = [lease for renewal in renewals for lease in renewal.leases]
@@ -105,7 +108,7 @@ async def _renew_together(context: Context, renewals: list[Renewal]) -> list[int
 
 
 async def _renew(context: Context, leases: list[int]) -> list[int]:
-    await context.start_call(0, urgent=True)
+    await context.start_call(size_bytes=0, urgent=True)
     try:
         batch = batch_of(lease_keep_alive={"leases": leases})
         return (await context.command(batch, is_idempotent=True)).lease_keep_alive.ttl_ms[:]

@@ -44,7 +44,8 @@ class RangeSelection:
     def __init__(
         self, request: etcd.RangeRequest, response: etcd.RangeResponse, keyspace: Keyspace
     ) -> None:
-        if request.sort_target not in SORT_FIELDS or not 0 <= request.sort_order <= 2:
+        is_known_order = 0 <= request.sort_order <= etcd.RangeRequest.DESCEND
+        if request.sort_target not in SORT_FIELDS or not is_known_order:
             raise EtcdError(INVALID_SORT_OPTION)
         self._request = request
         self._response = response
@@ -61,6 +62,7 @@ class RangeSelection:
         """Whether the client reads in pages, and can continue after the last key of any page."""
         self._is_shortened = False
         self.size_bytes = 0
+        """The approximate memory of the items that are kept."""
 
     def fill_query(self, query: wire.Range) -> None:
         """Set the options of `query` for reading the next page."""
@@ -80,9 +82,8 @@ class RangeSelection:
     @property
     def is_full(self) -> bool:
         """Whether the remaining keys of the range only need to be counted."""
-        return self._is_shortened or (
-            self.stops_at_limit and len(self._response.kvs) == self._limit
-        )
+        is_at_limit = self.stops_at_limit and len(self._response.kvs) == self._limit
+        return self._is_shortened or is_at_limit
 
     def shorten(self, bytes_max: int) -> None:
         """End the response within `bytes_max` if the request allows that. Keep at least one key."""
@@ -117,7 +118,7 @@ class RangeSelection:
             response.more = True
         for item in items:
             self._keyspace.fill_key_value(response.kvs.add(), item)
-        if len(items) == len(page.items):
+        if len(items) == len(page.items):  # faster than measuring each item
             self.size_bytes += page.ByteSize() + len(items) * ITEM_OVERHEAD_BYTES
         else:
             self.size_bytes += sum([item.ByteSize() + ITEM_OVERHEAD_BYTES for item in items])

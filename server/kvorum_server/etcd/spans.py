@@ -29,7 +29,9 @@ def _end_of(span: Span) -> bytes:
 
 def _is_before(key: bytes, end: bytes) -> bool:
     """Return ``key < end``, where TO_THE_END is greater than every key."""
-    return key != TO_THE_END and (end == TO_THE_END or key < end)
+    if key == TO_THE_END:
+        return False
+    return end == TO_THE_END or key < end
 
 
 def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
@@ -47,7 +49,7 @@ def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
         other_end = _end_of(other)
         stop = other_end if _is_before(other_end, end) else end
         if not _is_before(position, stop) or not _is_before(other.start, stop):
-            continue
+            continue  # `other` does not overlap the rest of `base`
         if position < other.start:
             spans.append(Span(position, other.start, base.revision))
         spans.append(Span(max(position, other.start), stop, revision))

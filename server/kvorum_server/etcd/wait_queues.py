@@ -107,7 +107,7 @@ class WaitQueues:
         self._node = node
         self._kv = kv
         self._lease = lease
-        self._encoder = EventEncoder(lambda events: b"")
+        self._encoder = EventEncoder(lambda events: b"")  # the events are not sent to a client
         self._leaving: set[asyncio.Task[None]] = set()
 
     async def acquire(
@@ -115,8 +115,8 @@ class WaitQueues:
     ) -> Candidate:
         """Join the queue `name`, and wait until the key is first.
 
-        Raise ``EtcdError(if_deleted)`` if the key is deleted meanwhile. Leave the queue if the wait
-        fails or is cancelled.
+        Raise ``EtcdError(if_deleted)`` if the key is deleted during the wait. Leave the queue if
+        the wait fails or is cancelled.
         """
         # A cancelled write may still be applied, so its result is needed to undo it.
         joining = asyncio.create_task(self._join(context, name, lease, value))
@@ -157,11 +157,13 @@ class WaitQueues:
         access = self._node.manager.access
         permissions = access.permissions(context.backend.identity, allow_stale=True)
         if isinstance(permissions, Error):
+            # Any other error means that this node cannot decide now, so the wait continues.
             return permissions.code != UNAUTHENTICATED
         return not access.is_enforced or permissions.may_write(context.keyspace.stored_key(key))
 
     def _check_access(self, context: Context, key: bytes) -> None:
         if not self._has_access(context, key):
+            # Invalid credentials get their own error, which this call raises.
             context.backend.check_credentials("v3lockpb.Lock/Lock")
             raise EtcdError(PERMISSION_DENIED)
 

@@ -66,7 +66,8 @@ class WatchService:
             failure = failure_of(error)
             if failure.status != Status.UNAVAILABLE or failure == STOPPED:
                 raise
-            # On etcd's "no leader" error, its Go client closes the watches instead of resuming.
+            # Replace the message, because etcd's Go client closes its watches on the error "no
+            # leader" instead of resuming them.
             reason = f"this node cannot serve watches now; resume them on another node ({error})"
             raise EtcdError(kvorum_failure(Status.UNAVAILABLE, reason)) from error
 
@@ -203,8 +204,10 @@ class WatchStream:
         if range_end not in (b"", TO_THE_END) and range_end <= key:
             raise EtcdError(EMPTY_RANGE)
         start, end = self._context.keyspace.stored_range(key, range_end)
+        # The range had only reserved keys, which `stored_range` excludes.
         if end not in (b"", TO_THE_END) and end <= start:
             raise EtcdError(RESERVED_KEY)
+        # The exclusive end of a range may be the longest key plus one byte.
         if max(len(start), len(end) - 1) > self._config.key_bytes_max:
             raise self._long_key()
         return start, end
@@ -224,7 +227,7 @@ class WatchStream:
 
     def _create(self, request: etcd.WatchCreateRequest, revision: int) -> None:
         """Start a watch. `revision` is the store's current revision."""
-        if request.watch_id and request.watch_id in self._watchers:
+        if request.watch_id and request.watch_id in self._watchers:  # 0 lets the server choose
             raise EtcdError(DUPLICATE_ID)
         slot = contextlib.ExitStack()
         if self._watchers:  # the stream itself counts as its first watch

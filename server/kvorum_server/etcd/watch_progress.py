@@ -84,6 +84,8 @@ class ProgressRequests:
             [watcher.complete_revision(store_revision) for watcher in watchers],
             default=store_revision,
         )
+        # The response must not be lower than what any watch has sent, or than the revision just
+        # before its start.
         reached = [max(watcher.sent_revision, watcher.start_revision - 1) for watcher in watchers]
         needed = max([self._revision_min, *reached])
         if revision < needed or not self._responder.can_send(0):

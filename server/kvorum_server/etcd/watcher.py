@@ -120,9 +120,9 @@ class Watcher:
         """The encoded size of ``_batches``, in bytes."""
         self._is_attached = False
         self._is_admitted = False
-        """Whether events may be sent without checking for space. Once a response above
-        ``SMALL_REPLY_BYTES`` has passed that check, the following ones are exempt until the next
-        :meth:`_advanced`.
+        """Whether events may be sent without checking the send buffer. Once a response above
+        ``SMALL_REPLY_BYTES`` has passed that check, the following responses skip it until the next
+        call of :meth:`_advanced`.
         """
         self._resumed_revision = 0
         """The current revision when this watch last started or resumed."""
@@ -184,7 +184,7 @@ class Watcher:
         first_revision = _revision_of(batch.events[0])
         self._batches.append(batch)
         self._size += len(batch.encoded)
-        if len(self._batches) > 1:
+        if len(self._batches) > 1:  # only an earlier batch can have earlier revisions
             self._flush(first_revision)
 
     def failed(self, error: KvorumError) -> None:
@@ -205,7 +205,8 @@ class Watcher:
         self._responder.reported(self)
         is_catching_up = was_admitted and self._position.revision <= self._keyspace.revision
         if is_catching_up and not self._batches and not self._responder.can_send(0):
-            self._pause(JOINED_BYTES_MAX)  # or the node would read events only to discard them
+            # Otherwise the node would read more events from the history only to discard them.
+            self._pause(JOINED_BYTES_MAX)
 
     # --- Responses ---
 
@@ -223,6 +224,7 @@ class Watcher:
             self._send_revisions(ready, end_revision - 1)
             self._batches = rest
             self._size = sum([len(batch.encoded) for batch in rest])
+            # This watch has made progress, so it is no longer the one that has buffered longest.
             self._buffers.resize(self, 0)
         if self._size > self._buffers.response_bytes_max:
             reason = (

@@ -1,4 +1,7 @@
-"""Validates etcd's puts, deletes and txns, and converts them and their results."""
+"""Validates etcd's puts, deletes and txns, and converts them and their results.
+
+Repeated fields are copied with ``[:]``, because that is faster than iterating over them.
+"""
 
 from typing import Final, NamedTuple
 
@@ -34,6 +37,7 @@ TARGET_FIELDS: Final[dict[int, str]] = {
 def fill_put(put: wire.Put, request: etcd.PutRequest, keyspace: Keyspace) -> None:
     """Copy `request` into the command `put`. Raise EtcdError if it is invalid."""
     put.key, put.value = keyspace.stored_key(request.key), request.value
+    # A plain put skips these fields, for speed.
     if request.lease or request.prev_kv or request.ignore_value or request.ignore_lease:
         if request.ignore_value and request.value:
             raise EtcdError(VALUE_PROVIDED)
@@ -206,9 +210,11 @@ class TxnConversion:
         self._keyspace = keyspace
         self._lacks_previous = lacks_previous
         self._previous: list[tuple[etcd.RangeResponse, etcd.ResponseOp]] = []
+        """Each read of previous values, and the operation's response that gets them."""
         self._written: list[Span] = []
         """The key ranges written by the txn's earlier operations."""
         self._reads: list[tuple[RangeSelection, Span, list[Span]]] = []
+        """Each read that is still missing, with its range and the writes that preceded it."""
         self.response = etcd.TxnResponse()
         self._convert(request, result, self.response)
         keyspace.fill_header(self.response.header, result.revision)
