@@ -22,6 +22,7 @@ def raise_http_error(status: int, reason: str) -> NoReturn:
         409: web.HTTPConflict,
         415: web.HTTPUnsupportedMediaType,
         503: web.HTTPServiceUnavailable,
+        504: web.HTTPGatewayTimeout,
     }
     body = web.json_response({"error": reason}).text
     raise kinds[status](text=body, content_type="application/json", headers=SECURITY_HEADERS)

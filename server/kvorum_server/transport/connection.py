@@ -87,6 +87,10 @@ class Connection:
         if self._tls_policy.is_revoked(self.caller.names.serial):
             self.drop()
 
+    def violates_tls_policy(self, method: str) -> bool:
+        """Return whether `check_tls` would reject `method`, without auditing that."""
+        return self._tls_policy.rejection_reason(self.caller, method) is not None
+
     def check_tls(self, method: str) -> str | None:
         """Return and audit the reason why the TLS policy forbids `method`, or return None."""
         reason = self._tls_policy.rejection_reason(self.caller, method)

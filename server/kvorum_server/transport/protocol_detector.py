@@ -126,7 +126,9 @@ class ProtocolDetector(asyncio.Protocol):
         method is unknown, it fails the TLS check, or its frame header announces too large a size.
         """
         first = self._first
-        if not self._routes.has(opening.method) or self._connection.check_tls(opening.method):
+        if not self._routes.has(opening.method) or self._connection.violates_tls_policy(
+            opening.method
+        ):
             return True
         if self._frame_bytes is None:
             if len(first) < HEAD.size:

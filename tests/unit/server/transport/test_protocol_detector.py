@@ -97,6 +97,16 @@ async def test_http_and_grpc_are_dispatched_once_recognized(
     assert harness.dispatched == [(protocol, None, received)]
 
 
+async def test_tls_rejection_is_left_for_the_frame_server_to_audit() -> None:
+    audited = []
+    harness = DetectorHarness(
+        TlsPolicy(is_enabled=True, allows_plaintext=False, rejected=lambda *a: audited.append(a))
+    )
+    harness.detector.data_received(b"kvorum/1 KV/Session\n")
+    assert harness.dispatched
+    assert audited == []
+
+
 async def test_stream_to_be_rejected_is_dispatched_without_first_frame() -> None:
     for method, tls_policy in (
         ("KV/Sing", TlsPolicy()),
