@@ -33,7 +33,8 @@ class FenceLocks:
         self._primary = primary
         self._fences = fences
         self._name = name
-        self._writes = 0
+        self.writes = 0
+        """The number of writes that still need the locks."""
         self._deadline = 0.0
         self._identity: wire.TransactionId | None = None
         self._is_locked = False
@@ -103,12 +104,12 @@ def fence_locks(
     if locks is None:
         locks = FenceLocks(caller, primary, fences, name)
         _unsent[name] = locks
-    locks._writes += 1
+    locks.writes += 1
     try:
         yield locks
     finally:
-        locks._writes -= 1
-        if not locks._writes:
+        locks.writes -= 1
+        if not locks.writes:
             locks._release(may_commit=is_read_only)
 
 

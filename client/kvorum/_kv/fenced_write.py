@@ -3,10 +3,13 @@
 A fence in the command's partition becomes a compare around the command. The key of any other fence
 is read-locked by a transaction whose primary is the command's partition. The command applies only
 while that transaction is pending (`Submission.within`), and the client then ends the transaction.
+
+The client normally sends that end directly behind the command, without waiting for the response.
+Both then share a log entry, and the key is unlocked before the holder can release its lock. This is
+safe in any order: a command that is overtaken applies nothing, and is retried.
 """
 
 import asyncio
-import itertools
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypeVar
@@ -22,7 +25,7 @@ from kvorum._errors import (
     TransactionAborted,
     UnknownOutcome,
 )
-from kvorum._io.caller import Caller
+from kvorum._io.caller import Caller, Pending
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._kv.fence import Fence, check_cluster, find_loss
 from kvorum._kv.fence_locks import fence_locks, reads_of
@@ -32,6 +35,11 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto.levels import FENCED_COMMANDS_LEVEL
 
 T = TypeVar("T")
+
+EARLY_END_WRITES_MAX = 64
+"""The most writes whose shared transaction ends before their responses. A busy node may reject part
+of a larger burst, and each rejected write would then need a new transaction.
+"""
 
 _GET: Decoder[wire.GetResult] = Decoder("get", lambda result: result.get)
 _COMMITTED: Decoder[int] = Decoder(
@@ -52,18 +60,19 @@ async def fenced_write(
     budget = CommitBudget(caller.seconds(timeout))
     loop = asyncio.get_running_loop()
     write = _FencedWrite(caller, table, batch.submissions[0], fences, budget.deadline)
-    failures = itertools.count(1)
+    failures = 0
     while True:
         started_at = loop.time()
         try:
-            return decoder.decode(await write.attempt())
+            return decoder.decode(await write.attempt(is_retry=failures > 0))
         except (Conflict, Locked, TransactionAborted) as error:
+            failures += 1
             if isinstance(error, Conflict):
                 write.is_contended = True
             budget.record_failure(loop.time() - started_at)
             if loss := await find_loss(caller, fences, write.remaining):
                 raise loss from None
-            await caller.back_off(next(failures), budget.last_start - loop.time())
+            await caller.back_off(failures, budget.last_start - loop.time())
             if budget.is_exhausted:
                 error_type = Locked if isinstance(error, Locked) else DeadlineExceeded
                 raise error_type(
@@ -102,9 +111,9 @@ class _FencedWrite:
     def remaining(self) -> float:
         return max(0.0, self._deadline - asyncio.get_running_loop().time())
 
-    async def attempt(self) -> wire.Result:
+    async def attempt(self, *, is_retry: bool) -> wire.Result:
         if not self._remote:
-            return await self._send(None)
+            return await self._finish(self._start(None))
         caller = self._caller
         is_old = caller.dispatcher.directory.level < FENCED_COMMANDS_LEVEL
         self._check_support(is_old)
@@ -112,7 +121,12 @@ class _FencedWrite:
             identity = await locks.acquired(self._deadline)
             if is_old:
                 return await self._commit(identity)
-            return await self._send(identity)
+            pending = self._start(identity)
+            # A command that has to wait, for example for a locked key, needs its transaction to
+            # stay pending. The first attempt assumes that it will not wait.
+            if is_retry or locks.writes > EARLY_END_WRITES_MAX:
+                return await self._finish(pending)
+        return await self._finish(pending)
 
     def _check_support(self, is_old: bool) -> None:
         put = self._operation.put
@@ -128,7 +142,7 @@ class _FencedWrite:
             "alternatively, give both a common {tag}"
         )
 
-    async def _send(self, within: wire.TransactionId | None) -> wire.Result:
+    def _start(self, within: wire.TransactionId | None) -> Pending[wire.TxnResult]:
         batch = wire.CommandBatch()
         txn = batch.submissions.add(within=within).txn
         txn.success.append(self._operation)
@@ -137,7 +151,10 @@ class _FencedWrite:
             if len(self._local) > 1:  # the failure branch then reports which fence was lost
                 txn.failure.add().txn.compares.append(fence._compare())
         decoder = replace(TXN, request=self._arm)
-        response = await self._caller.command(self._route, batch, decoder, self.remaining)
+        return self._caller.start_command(self._route, batch, decoder, self.remaining)
+
+    async def _finish(self, pending: Pending[wire.TxnResult]) -> wire.Result:
+        response = await self._caller.finish(pending)
         if response.succeeded:
             return response.results[0]
         are_held = [result.txn.succeeded for result in response.results]

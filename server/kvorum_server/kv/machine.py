@@ -732,8 +732,20 @@ class KvMachine:
             return versions.revision
         return revision
 
+    def request_expiry(self, lease: int) -> bool:
+        """Add `lease` to ``awaited_expiry`` and return True, if it has ended and one command can
+        delete its remaining keys. A larger lease is deleted at the pace of the ticks.
+        """
+        found = self._leases.find(lease)
+        if found is None or not found.is_ending:
+            return False
+        if found.keys > self._sweep.step_keys or self.pacing.is_active:
+            return False
+        self._overdue.add_awaited(lease)
+        return True
+
     def awaited_expiry(self) -> Submission | None:
-        """Return the command that deletes the overdue keys which have blocked queries, or None."""
+        """Return the command that deletes the keys for which queries wait, or None."""
         leases = self._overdue.take_awaited()
         return Submission(lease_expire=LeaseExpire(leases=leases)) if leases else None
 

@@ -203,6 +203,8 @@ class Requests:
             # A reservation waits only for commands that are in the log, so append the others now.
             if self._batcher.batches and query.HasField("reserve"):
                 self._batch_is_due = True
+            if query.HasField("lease"):
+                self._continue_revocation(query.lease.lease)
             stale = query.consistency == Query.STALE
             if stale and query.staleness_ms_max:
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)
@@ -261,6 +263,17 @@ class Requests:
     def _unblock_query(self) -> None:
         self.flush_postponed()
         self._query_was_blocked = True
+
+    def _continue_revocation(self, lease: int) -> None:
+        """Delete the remaining keys of a revoked `lease` now, instead of at the next tick.
+
+        A revocation skips locked keys, and its client then polls the lease. This happens when the
+        release of a lock overtakes the ``finish`` command of a fenced write.
+        """
+        replica = self._replica
+        machine = replica.machine
+        if replica.is_leader and isinstance(machine, KvMachine) and machine.request_expiry(lease):
+            self._unblock_query()
 
     def _submit_awaited_expiry(self) -> None:
         machine = self._replica.machine

@@ -21,7 +21,7 @@ from kvorum import (
     Put,
     TransactionAborted,
 )
-from kvorum._core.results import DECIDED, PUT
+from kvorum._core.results import DECIDED, PREPARED, PUT
 from kvorum._io.transaction_ids import new_identity
 from kvorum._kv.fence import Fence
 from kvorum._kv.fence_locks import fence_locks
@@ -400,3 +400,74 @@ def test_parse_accepts_or_rejects_mutated_text():
             assert fence._compare().create_revision > 0
             accepted += 1
     assert 0 < accepted < 2000
+
+
+# --- Cost ---
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("write", ["put", "transaction", "concurrent puts"])
+def test_cycle_across_partitions_takes_at_most_twice_the_virtual_time(write, nodes):
+    async def cycles(kv, key):
+        for _ in range(20):
+            async with kv.lock("{l}") as lock:
+                await kv.get(key)
+                if write == "transaction":
+                    await put_in_block(kv, key, lock)
+                else:
+                    count = 1 if write == "put" else 8
+                    await asyncio.gather(*(kv.put(key, "1", holding=lock) for _ in range(count)))
+
+    async def program(process):
+        loop, seconds = asyncio.get_running_loop(), {}
+        async with process.client() as kv:
+            for is_near in (True, False):
+                key = await key_for(kv, is_near)
+                await kv.put(key, "opens the session")
+                started_at = loop.time()
+                await cycles(kv, key)
+                seconds[is_near] = loop.time() - started_at
+        assert seconds[False] <= 2 * seconds[True]
+
+    run_processes(program, partitions=4, nodes=nodes)
+
+
+def test_release_that_overtakes_the_end_of_a_write_waits_for_no_tick():
+    async def program(kv):
+        home, other = [(await kv.partition_of(k)).group for k in ("{l}", await key_for(kv, False))]
+        loop, lock = asyncio.get_running_loop(), kv.lock("{l}")
+        for _ in range(3):
+            await lock.acquire()
+            started_at = loop.time()
+            with fence_locks(kv._caller, other, {home: [lock.fence]}, is_read_only=True) as locks:
+                await locks.acquired(started_at + 10)
+                releasing = asyncio.create_task(lock.release())
+                await asyncio.sleep(0.01)
+                assert not releasing.done(), "the write still protects the hold"
+            await releasing
+            assert loop.time() - started_at < QUIET_CONFIG.tick_ms / 1000 / 4
+            assert not await lock.locked()
+
+    run_client(program)
+
+
+def test_write_to_a_locked_key_waits_in_one_further_transaction():
+    async def program(kv):
+        caller, key = kv._caller, await key_for(kv, False)
+        home, other = [(await kv.partition_of(k)).group for k in ("{l}", key)]
+        identity = await new_identity(caller, home, asyncio.get_running_loop().time() + 3)
+        part = wire.TransactionPart(reads=[wire.KeyRead(key=key.encode())])
+        prepare = wire.Submission(prepare=wire.Prepare(transaction=identity, part=part))
+        batch = wire.CommandBatch(submissions=[prepare])
+        await caller.command(caller.dispatcher.route(other), batch, PREPARED, None)
+        async with kv.lock("{l}") as lock:
+            writing = asyncio.create_task(kv.increment(key, holding=lock, timeout=10))
+            pending = []
+            for _ in range(2):
+                await asyncio.sleep(1)
+                pending.append({info.id for info in await kv.transactions()})
+            assert pending[0] == pending[1]
+            assert len(pending[0]) == 2
+            assert await writing == 1
+
+    run_client(program)

@@ -57,14 +57,18 @@ class OverdueKeys:
             identity = self._overdue_lease(key, asked_at)
             if identity and self._locks.may_write(key):
                 is_blocked = True
-                if len(self._awaited) < self._leases.due_max:  # the others get the next expiry
-                    self._awaited[identity] = None
+                self.add_awaited(identity)
         if is_blocked:
             rejection = Rejection(
                 ErrorCode.BUSY, "the key's ttl has passed, and it is being deleted; try again"
             )
             rejection.error.log_time = log_time
             raise rejection
+
+    def add_awaited(self, lease: int) -> None:
+        """Record that a query waits for the expiry of `lease`."""
+        if len(self._awaited) < self._leases.due_max:  # the others get the next expiry
+            self._awaited[lease] = None
 
     def take_awaited(self) -> list[int]:
         """Return and forget the leases that have blocked queries. A retry adds its leases again."""
