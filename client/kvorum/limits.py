@@ -4,7 +4,6 @@
 
 import hashlib
 import math
-import struct
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -17,9 +16,10 @@ from kvorum._client import AsyncClient
 from kvorum._core.endpoints import parse_endpoints
 from kvorum._core.log import SILENT
 from kvorum._core.namespace import Namespace
-from kvorum._errors import Conflict, InvalidRequest, KvorumError, OutOfBounds
+from kvorum._errors import InvalidRequest, KvorumError, OutOfBounds
 from kvorum._io.environment import Environment
 from kvorum._kv.circuit_breaker import OUTAGES, CircuitBreaker
+from kvorum._recipes.moving_window import MovingWindows, recent_hits
 from kvorum._types import Item
 
 try:
@@ -33,8 +33,6 @@ __all__ = ["KvorumStorage"]
 _PREFIX = b"limits/"
 _PROBE_PREFIX = _PREFIX + b"probe-"
 _NAME_BYTES_MAX = 200
-_HIT = struct.Struct(">dQ")
-"""The time and the cost of a hit in a moving window."""
 _DETAILS_HIDDEN = (
     "the details are hidden, because the kvorum:// URI has a / before an @, so they may contain "
     "part of a password; percent-encode / in the password as %2F, and @ in the namespace as %40"
@@ -70,6 +68,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
             raise ConfigurationError(str(error)) from None
         self.client._thread.warns_if_dropped = False  # `limits` never closes a storage
         self._breaker = CircuitBreaker(self.client._original, _PROBE_PREFIX)
+        self._windows = MovingWindows(self.client._original._recipes, _now)
 
     @contextmanager
     def _client_for(self, stored: bytes | None) -> Iterator[Client]:
@@ -159,26 +158,20 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         """Record a hit if the last `expiry` seconds have capacity for it."""
         stored = _stored(key, "moving")
-        item = self._read(stored)
-        # Each conflict is another accepted hit, so some client always makes progress.
-        while True:
-            hits = [*_recent_hits(item, expiry), (time.time(), amount)]
-            if sum(cost for _, cost in hits) > limit:
-                return False
-            if amount <= 0:
-                return True
-            value = b"".join(_HIT.pack(*hit) for hit in hits)
-            try:
-                with self._client_for(stored) as client:
-                    client.compare_and_set(stored, value, expected=item, ttl=expiry)
-            except Conflict as conflict:
-                item = conflict.current
-            else:
-                return True
+        with self._client_for(stored) as client:
+            hit = partial(self._windows_of(client).hit, stored, expiry, amount, limit)
+            return client._thread.run(hit)
+
+    def _windows_of(self, client: Client) -> MovingWindows:
+        windows = self._windows
+        if windows.client is not client._original._recipes:  # the first hit in a forked child
+            windows = MovingWindows(client._original._recipes, _now)
+            self._windows = windows
+        return windows
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
         """Return the time of a window's oldest hit, and its count."""
-        hits = _recent_hits(self._read(_stored(key, "moving")), expiry)
+        hits = recent_hits(self._read(_stored(key, "moving")), time.time() - expiry)
         oldest = min((at for at, _ in hits), default=time.time())
         return oldest, sum(cost for _, cost in hits)
 
@@ -282,9 +275,8 @@ def _stored(key: str, window: str | int = "fixed") -> bytes:
     return _PREFIX + name + f"/{window}".encode()
 
 
-def _recent_hits(item: Item | None, expiry: int) -> list[tuple[float, int]]:
-    start = time.time() - expiry
-    return [(at, cost) for at, cost in _HIT.iter_unpack(item.value if item else b"") if at > start]
+def _now() -> float:
+    return time.time()  # looked up for each call, because tests of applications replace it
 
 
 def _sliding_windows(key: str, expiry: int) -> tuple[bytes, bytes, float]:

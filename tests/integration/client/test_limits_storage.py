@@ -20,6 +20,7 @@ from limits.storage import MemoryStorage
 from limits.strategies import STRATEGIES
 
 from kvorum import ClientClosed, Unavailable
+from kvorum._core.call import CommandCall
 from kvorum._kv.circuit_breaker import OUTAGES
 from kvorum.limits import KvorumStorage
 from kvorum.testing import Cluster
@@ -66,6 +67,67 @@ def test_flask_applications_share_an_exact_limit(uri, storage, strategy):
     assert sorted(one.status_code for one in responses) == [200] * 10 + [429] * 20
     (item,) = storage.client.scan(prefix="limits/")
     assert item.lease
+
+
+@ALL
+def test_threads_need_at_most_one_write_per_hit(storage, strategy, monkeypatch):
+    limiter, limit = STRATEGIES[strategy](storage), parse("90 per 100 years")
+    dispatcher, requests = storage.client._original._caller.dispatcher, []
+    submit = type(dispatcher).submit
+
+    def counting(self, call):
+        requests.append(call)
+        submit(self, call)
+
+    monkeypatch.setattr(type(dispatcher), "submit", counting)
+    with ThreadPoolExecutor(32) as pool:
+        assert sum(pool.map(lambda _: limiter.hit(limit), range(96))) == 90
+    assert 0 < sum(isinstance(call, CommandCall) for call in requests) <= 96
+
+
+HITS_ACROSS_FORK_AND_INTERRUPT = """
+import os, signal, sys, threading, time
+from kvorum.limits import KvorumStorage
+
+storage, node = KvorumStorage(sys.argv[1], timeout=60), int(sys.argv[2])
+
+def hit():
+    print(storage.acquire_entry("a", 3, 3600), flush=True)
+
+def wait_for_queued_hit(then):
+    while not any(window.waiting for window in list(storage._windows._active.values())):
+        time.sleep(0.01)
+    then()
+
+hit()
+os.kill(node, signal.SIGSTOP)
+thread = threading.Thread(target=hit)
+thread.start()
+while not storage.client._original._caller.dispatcher.pending.calls:
+    time.sleep(0.01)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+try:
+    threading.Thread(target=wait_for_queued_hit, args=[lambda: os.kill(os.getpid(), 2)]).start()
+    hit()
+except KeyboardInterrupt:
+    pass
+if os.fork():
+    os.kill(node, signal.SIGCONT)
+    thread.join()
+    os.wait()
+    hit()
+else:
+    hit()
+    os._exit(0)
+"""
+
+
+def test_moving_window_survives_an_interrupt_and_a_fork_during_a_hit():
+    with Cluster(nodes=1) as cluster:
+        arguments = f"kvorum://{cluster.endpoints}", str(cluster.nodes[0]._process.pid)
+        command = [sys.executable, "-c", HITS_ACROSS_FORK_AND_INTERRUPT, *arguments]
+        output = subprocess.check_output(command, text=True)
+    assert (output.count("True"), output.count("False")) == (3, 1)
 
 
 @pytest.mark.parametrize("strategy", ["moving-window", "sliding-window-counter"])
