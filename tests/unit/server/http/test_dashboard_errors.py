@@ -16,6 +16,7 @@ ERRORS = [
 
 @pytest.mark.parametrize("kind", ERRORS)
 def test_every_sdk_error_has_a_response_and_only_an_unknown_outcome_is_504(kind) -> None:
+    error = kind.__new__(kind)  # the constructors need different arguments
     with pytest.raises(web.HTTPException) as response:
-        raise_http_error(_status_of(kind("failed")), "failed")
+        raise_http_error(_status_of(error), "failed")
     assert (response.value.status == 504) == issubclass(kind, kvorum.UnknownOutcome)
