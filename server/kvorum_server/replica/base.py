@@ -32,6 +32,7 @@ from kvorum_server.types import (
 )
 
 UNKNOWN_SENDERS_MAX = 16
+"""The number of replicas outside the configuration whose nodes are remembered."""
 
 
 class ReplicaBase:
@@ -58,8 +59,10 @@ class ReplicaBase:
         self.log_start = log_start
         """The index of the last compacted log entry."""
         self.leader_address = leader_address
+        """Returns the address of the group's leader, or an empty string if it is unknown."""
         status = machine.status()
         self.applied = (status.applied_index, status.applied_term)
+        """The (index, term) of the last applied entry."""
         self._commit_at_start = consensus.commit
         self.log_timings = LogTimings()
         self.disk_space = SpaceStatus()
@@ -94,8 +97,9 @@ class ReplicaBase:
     #
     # Three predicates decide whether the applied state is recent enough:
     #
-    # - `is_fresh` is a proof by a read round (see `consensus/freshness.py`). It needs no leader
-    #   now, and even a leader may lack it. Reads with a staleness bound require it.
+    # - `is_fresh` is a proof by a round of heartbeats (see `consensus/freshness.py`). The proof
+    #   stays valid if the leader fails, and even a leader may lack one. Reads with a staleness
+    #   bound require it.
     # - `is_confirmed_since` is the same proof for a fixed time, but a leader that is a quorum alone
     #   needs no round. A node requires it before it reports a password or a denial as final.
     # - `is_current` is not a proof: it trusts a leader, which may have been deposed without knowing
@@ -116,6 +120,7 @@ class ReplicaBase:
         if self.is_leader and has_quorum(consensus.log.configuration, (consensus.replica,)):
             # An applied entry of its own term follows everything that earlier leaders committed.
             return consensus.log.term_of(consensus.applied_index) == consensus.term
+        # A `fresh_at` of 0 means that there is no proof yet.
         return consensus.fresh_at >= max(1, time)
 
     def is_current(self, staleness_ms_max: int) -> bool:
@@ -131,7 +136,9 @@ class ReplicaBase:
         return self.is_outpaced and not self.is_leader
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Estimate the log time of `milliseconds` ago. The result may be too late."""
+        """Estimate the log time of `milliseconds` ago. The result may be later than the true
+        one.
+        """
         if not self.is_fresh(milliseconds):  # a leader, which will confirm the read with a round
             return max(0, self.log_time - milliseconds)
         # During a leader change, `log_time` can fall back to the timestamp of the last entry.
@@ -158,7 +165,9 @@ class ReplicaBase:
         return self.disk_space.is_full
 
     def quorum_is_full(self) -> bool:
-        """Return whether this node's disk is full, or too few replicas for a quorum have space."""
+        """Return whether this node's disk is full, or too few replicas for a quorum have space.
+        Always return False for the catalog.
+        """
         if self.group == CATALOG_GROUP:
             # The catalog is small and must stay writable, so that an operator can add or replace
             # nodes when disks are full.

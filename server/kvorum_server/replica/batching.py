@@ -74,9 +74,10 @@ class Batch:
         self.clients: list[tuple[int, list[int]]] = []
         """(connection, request ids) of the senders, in the order of the commands."""
         self.replied: set[int] = set()
-        """The positions of the commands that have got an early reply."""
+        """The positions of the lease renewals that got their reply before the entry was applied."""
         self.encoded: list[bytes] = []
         self.size = self.weight = 0
+        """The encoded bytes and the estimated cost of the commands (see ``Batcher``)."""
         self.arrived_at = self.taken_at = 0.0
         """When the first command arrived and when the entry was created, for metrics."""
 
@@ -145,7 +146,8 @@ def admit(
         disk_full_reason: If set, commands that need space are rejected with this message.
         level: The cluster's feature level.
         from_node: Whether the sender is another node instead of a client.
-        is_quota_only: Whether the reason is only the quota, which lets consumers drain a queue.
+        is_quota_only: Whether `disk_full_reason` is the quota rather than a full disk. The writes
+            that drain a queue are then accepted.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
     """
     try:
@@ -169,6 +171,7 @@ def admit(
     is_unchanged = batch.SerializeToString() == commands
     if not is_unchanged and _has_unknown_fields(CommandBatch.FromString(commands)):
         rejections |= _reject_unknown_fields(commands)
+        # If no command has unknown fields, they are in the CommandBatch itself.
         if not rejections:
             return _all_malformed(
                 ids, "the CommandBatch has unknown fields; use a client of the cluster's version"
@@ -182,6 +185,7 @@ def admit(
         if position in rejections and not submission.HasField("command"):
             continue  # already rejected, and nothing is left to authorize
         error = None if authorizer is None else authorizer.command(submission)
+        # `machine.admit` would reject an internal command, because clients must not send one.
         if error is None and not (from_node and submission.WhichOneof("command") in NODE_COMMANDS):
             error = machine.admit(submission) or _check_level(submission, level)
         if error is not None:
@@ -208,6 +212,7 @@ def _clear_oversized(submissions: list[Submission], config: Config) -> dict[int,
 
 
 def _reject_unknown_fields(commands: bytes) -> dict[int, bytes]:
+    """Return an encoded error, by position, for each command with unknown fields."""
     error = error_result(
         MALFORMED,
         "the command has fields that this cluster does not support at its current "
@@ -265,12 +270,14 @@ def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, 
 
 
 def _check_level(submission: Submission, level: int) -> Error | None:
+    """Return an error if `submission` needs a feature level above `level`."""
     if level < REQUEST_IDS_LEVEL and not submission.session and submission.HasField("request"):
         return _needs_level("request ids", REQUEST_IDS_LEVEL, level)
     if level < EXPIRING_KEYS_LEVEL and submission.remove_user.keep_leases:
         return _needs_level("the kept keys of a removed user", EXPIRING_KEYS_LEVEL, level)
     if level < FENCED_COMMANDS_LEVEL and submission.HasField("within"):
         return _needs_level("fenced commands", FENCED_COMMANDS_LEVEL, level)
+    # None of the checks below requires a higher level than this one.
     if level >= RETRYING_QUEUES_LEVEL:
         return None
     part = submission.prepare.part if submission.HasField("prepare") else submission.decide.part
@@ -307,7 +314,9 @@ def only_renewals(admitted: Admitted) -> Admitted:
 
 
 def paced(admitted: Admitted, pacing: TtlPacing, connection: int) -> Admitted:
-    """Return `admitted` without the commands that `pacing` rejects until expiry catches up."""
+    """Return `admitted` without the commands that `pacing` rejects because keys with a TTL are
+    written faster than they expire.
+    """
     rejections: dict[int, bytes] = {}
     for position, submission in enumerate(admitted.submissions):
         error = pacing.admit(submission, connection)
@@ -371,7 +380,8 @@ class Batcher:
         # A sweep is a delete in several steps (`kv/commands/sweep.py`). A command that may start
         # one needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
-        # A lease with few keys needs a sweep too if they have large values from below level 6.
+        # A lease with few keys needs a sweep too if they have large values that were written below
+        # feature level 6.
         self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
 
     def add(self, connection: int, admitted: Admitted) -> None:
@@ -381,6 +391,7 @@ class Batcher:
         submissions = admitted.submissions
         operations = [submission.WhichOneof("command") or "" for submission in submissions]
         weight = len(submissions)
+        # Each put has the weight 1, so a batch of only puts needs no calculation.
         if operations.count("put") != weight:
             weight = sum(map(self._weight, operations, submissions))
         self._add(connection, admitted, operations, weight)

@@ -2,7 +2,8 @@
 
 Before a leader compacts entries that a follower may lack, it notes the follower's position, and the
 node retains the segments after that position. The leader sends a snapshot instead if the retained
-segments exceed their budget or are unreadable, or if the follower lacks earlier entries too.
+segments exceed their *budget* (at most ``log_retention_bytes``) or are unreadable, if its own disk
+is full, or if the follower lacks earlier entries too.
 
 To the consensus algorithm, such a follower is in the state SNAPSHOT until it reaches the log in
 memory.
@@ -26,12 +27,15 @@ class CatchUp:
         self.sent = start
         """The last entry that was sent."""
         self.in_flight: deque[tuple[Entry, ...]] = deque()
+        """The entries of each unacknowledged append."""
         self.unsent: deque[Entry] = deque()
+        """Entries that were read from the disk and wait to be sent."""
         self.read: LogRead | None = None
         self.is_sending = False
         self.must_probe = False
         """Whether to send an empty append, whose response shows if the follower has ``sent``."""
         self.idle_ticks = 0
+        """The ticks since the follower last acknowledged an entry."""
         self.exempt_ticks = 0
         """The ticks for which the budget does not apply, because the follower got a snapshot."""
 
@@ -48,7 +52,9 @@ class CatchUp:
             self.idle_ticks = 0
 
     def next_entries(self, bytes_max: int) -> tuple[Entry, ...]:
-        """Mark at least one entry and at most `bytes_max` as sent, and return them."""
+        """Mark the next entries as sent, and return them. They fit in `bytes_max`, unless the first
+        one alone exceeds it.
+        """
         entries = [self.unsent.popleft()]
         size = entry_bytes(entries[0])
         while self.unsent and size + entry_bytes(self.unsent[0]) <= bytes_max:
@@ -129,7 +135,9 @@ class CatchUps:
         self.snapshot_continues(target, self._config.snapshot_timeout_ticks)
 
     def snapshot_continues(self, target: ReplicaId, timeout_ticks: int) -> None:
-        """Exempt `target` from the budget, because a second snapshot would exceed it again."""
+        """Exempt `target` from the budget for `timeout_ticks`. Without the retained entries it
+        would need a second snapshot, during which the budget would be exceeded again.
+        """
         if target in self._followers:
             self._followers[target].exempt_ticks = self._timeout_ticks = timeout_ticks
 
@@ -144,7 +152,7 @@ class CatchUps:
         return True
 
     def rejected(self, source: ReplicaId, response: AppendResponse) -> None:
-        """Handle a rejected append. Only the response to a probe counts."""
+        """Handle a rejected append. Ignore it unless it follows ``sent``, as a probe does."""
         catch_up = self._followers.get(source)
         consensus = self._replica.consensus
         if catch_up is None or not catch_up.is_sending or response.term != consensus.term:
@@ -171,6 +179,7 @@ class CatchUps:
         replica = self._replica
         read = catch_up.read
         if read is not None and read.is_complete:
+            # An empty result means that the entries are no longer on the disk or are unreadable.
             if not read.entries:
                 self._give_up(target)
                 return
@@ -217,9 +226,12 @@ class CatchUps:
             is_exempt = catch_up.exempt_ticks > 0
             if is_exempt:
                 catch_up.exempt_ticks -= 1
-            if target not in matched or (matched[target] >= replica.log_start and not is_exempt):
+            was_removed = target not in matched
+            has_caught_up = not (was_removed or is_exempt) and matched[target] >= replica.log_start
+            exceeds_budget = is_over_budget and not is_exempt
+            if was_removed or has_caught_up:
                 del self._followers[target]
-            elif replica.disk_full or (not is_exempt and is_over_budget):
+            elif replica.disk_full or exceeds_budget:
                 self._give_up(target)
             elif catch_up.is_sending:
                 catch_up.idle_ticks += 1
@@ -227,9 +239,10 @@ class CatchUps:
                     catch_up.must_probe = True
                 if catch_up.idle_ticks >= self._timeout_ticks or consensus.withholds_from(target):
                     catch_up.pause()
-                    consensus.snapshot_failed(target)
+                    consensus.snapshot_failed(target)  # the leader probes the follower again
 
     def _give_up(self, target: ReplicaId) -> None:
+        """Stop retaining entries for `target`, which then needs a snapshot."""
         self._given_up.add(target)
         if self._followers.pop(target).is_sending:
             self._replica.consensus.snapshot_failed(target)

@@ -81,8 +81,9 @@ class SendAfterSync:
 
 
 class TurnBudget:
-    """The work that all groups may still do in this turn without delaying heartbeats. `clock` is
-    the engine's.
+    """The work that all groups may still do in this turn without delaying heartbeats.
+
+    `clock` times the three kinds of work: applying, single-key reads and range queries.
     """
 
     def __init__(self, config: Config, clock: Callable[[], float] = stopped_clock) -> None:
@@ -129,13 +130,16 @@ class Outbox:
         self.reads: list[DiskRead] = []
         self.log_reads: list[LogRead] = []
         self.held: list[SendAfterSync] = []
+        """The messages that wait until ``records`` and all earlier records are durable."""
         self.replies: dict[tuple[int, GroupId], Reply] = {}
+        """The replies by (connection, group)."""
         self.watchers: dict[int, Watched] = {}
         self.transitions: list[Transition] = []
         self.when_durable: list[Callable[[], None]] = []
         """Callbacks to run once ``records`` are durable."""
         self.served = ServedRequests()
         self.refusals: dict[int, int] = {}
+        """The number of rejected client requests, by error code."""
 
     def send(self, peer: NodeId, envelope: Envelope) -> None:
         """Queue a message for `peer` that need not wait for a sync."""
@@ -161,6 +165,7 @@ class Outbox:
     ) -> None:
         """Queue results for a client. Results for the same client and group share one Reply."""
         assert len(ids) == len(results)
+        # Only clients have positive connection ids (see `requests.py`).
         if connection > 0 and errors_in(results):
             self._count_refusals(results)
         place = (connection, group)

@@ -10,8 +10,8 @@ from kvorum_server.types import DiskRead
 class ReadAhead:
     """Runs queries with prefetched rows.
 
-    If an entry is applied meanwhile, the rows are ignored. Reading them has still filled the caches
-    of the engine and the operating system.
+    If an entry is applied after the prefetch has started, the rows are ignored. Reading them has
+    still filled the caches of the engine and the operating system.
     """
 
     def __init__(self, replica: ReplicaBase) -> None:

@@ -9,9 +9,9 @@ A linearizable query uses Raft's ReadIndex protocol (Ongaro's thesis, 6.4):
 4. The queries run once the replica has applied its log up to that index.
 
 On the leader, a query that is blocked by a transaction's lock also stays queued. The leader retries
-the query after applying the next log entry, which is faster than a retry by the client. A
-follower redirects such a query to the leader. A key whose TTL has passed blocks a query in the same
-way, until the key is deleted (``kv/commands/overdue.py``).
+the query after applying the next log entry, which is faster than a retry by the client. A follower
+redirects such a query to the leader. A key whose TTL has passed blocks a query in the same way,
+with BUSY instead of LOCKED, until the key is deleted (``kv/commands/overdue.py``).
 """
 
 from collections import OrderedDict, deque
@@ -69,7 +69,9 @@ class PendingRead:
         self.scan: RunningScan | None = None
         self.arrived_at = arrived_at
         self.allowed_at = allowed_at
+        """When the query became ready to run, in monotonic seconds."""
         self.kept_alive_at = self.stepped_until = allowed_at
+        """When the last empty reply was sent, and when the last step of the scan was to end."""
         self.locked_since: int | None = None
         """The log time at which a lock first blocked the query."""
 
@@ -201,7 +203,9 @@ class ReadQueue:
         self._allowed: deque[tuple[int, int, list[Waiting]]] = deque()
         """(read index, tick at which it was obtained, queries) of each batch."""
         self._stale: list[Waiting] = []
+        """The queries that need no read index."""
         self._points: RoundRobin[PendingRead] = RoundRobin()
+        """The single-key reads that are ready to run. All other queries are in ``_ranges``."""
         self._ranges: RoundRobin[PendingRead] = RoundRobin()
         self._points_ahead = ReadAhead(replica)
         self._ranges_ahead = ReadAhead(replica)
@@ -215,6 +219,7 @@ class ReadQueue:
         """The applied index when a query was last blocked. The next entry causes a retry."""
         self._last_token = 0
         self.waiting = 0
+        """The number of unanswered queries, in all stages."""
 
     def set_limits(self, config: Config) -> None:
         """Switch to raised limits."""
@@ -250,7 +255,7 @@ class ReadQueue:
 
     def take_overdue(self) -> list[tuple[int, int]]:
         """Remove the queries whose read index this follower has not reached within an election
-        timeout. Return the (connection, request id) of each.
+        timeout. Return the (connection, request id) of each. A leader keeps its queries.
         """
         overdue: list[Waiting] = []
         oldest = self._replica.consensus.ticks - self._config.election_ticks_min
@@ -273,11 +278,12 @@ class ReadQueue:
         """
         replica = self._replica
         if replica.machine.unfinished:
-            return
+            return  # the state must not be read during a sweep
         applied = replica.applied[0]
         ready: list[Waiting] = []
         while self._allowed and self._allowed[0][0] <= applied:
             ready += self._allowed.popleft()[2]
+        # Stale reads wait for the replay after a restart, so that they do not go back in time.
         if self._stale and not replica.is_replaying:
             ready += self._stale
             self._stale = []
@@ -299,9 +305,9 @@ class ReadQueue:
         """Whether any query is ready to run."""
         if self._replica.machine.unfinished:
             return False
-        return (self._points.is_ready and not self._points_ahead.is_waiting()) or (
-            self._ranges.is_ready and not self._ranges_ahead.is_waiting()
-        )
+        if self._points.is_ready and not self._points_ahead.is_waiting():
+            return True
+        return self._ranges.is_ready and not self._ranges_ahead.is_waiting()
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
         """Queue `queries` for execution. Every entry that they must see must be applied."""
@@ -309,12 +315,12 @@ class ReadQueue:
         points = self._points
         # Single-key reads skip their queue and run immediately if that queue is empty and the
         # budget allows them.
-        is_queue_empty = not points.is_in_use and len(queries) <= budget.points
+        may_skip_queue = not points.is_in_use and len(queries) <= budget.points
         for connection, request, query, arrived_at in queries:
             read = PendingRead(query, arrived_at, responses.moment)
             if not query.HasField("get"):
                 self._ranges.put(connection, request, read)
-            elif is_queue_empty and budget.reply_bytes > 0 and not budget.points_time.is_over():
+            elif may_skip_queue and budget.reply_bytes > 0 and not budget.points_time.is_over():
                 self._run_point_read(connection, request, read, responses)
             else:
                 points.put(connection, request, read)
@@ -327,7 +333,8 @@ class ReadQueue:
             if budget.points_time.is_over():
                 self._points_are_slow = True
                 break
-            if not ahead.queries_left and (self._points_are_slow or ahead.has_waited):
+            needs_prefetch = self._points_are_slow or ahead.has_waited
+            if needs_prefetch and not ahead.queries_left:
                 self._points_are_slow = False
                 ahead.start([read.query for read in points.upcoming(PREFETCH_POINTS)])
             if not ahead.advance(budget.points_time, responses.outbox.reads):
@@ -345,7 +352,7 @@ class ReadQueue:
         responses: "ReadResponses",
     ) -> None:
         responses.budget.points -= 1
-        outcome = self._points_ahead.read(read.query, 0)
+        outcome = self._points_ahead.read(read.query, last_index=0)
         if isinstance(outcome, Result):
             self._finish(connection, request, read, outcome, responses)
         else:
@@ -363,8 +370,9 @@ class ReadQueue:
             if budget.ranges_time.is_over():
                 break
             query = self._ranges.first().query
-            # Unlike a range, these queries run in one piece.
-            if not ahead.queries_left and (query.HasField("txn") or query.HasField("validate")):
+            # Unlike a range, these queries run in one piece, so their rows are prefetched.
+            needs_prefetch = query.HasField("txn") or query.HasField("validate")
+            if needs_prefetch and not ahead.queries_left:
                 ahead.start([query])
             if not ahead.advance(budget.ranges_time, responses.outbox.reads):
                 break
@@ -378,7 +386,7 @@ class ReadQueue:
                 outcome = ahead.read(read.query, last_index)
             else:
                 budget.rows -= self._config.scan_slice_rows
-                self._count_closed_scan(connection)
+                self._count_closed_scan(connection)  # counted again below if it stays unfinished
                 outcome = scan.advance(read.next_step(responses.moment)) or scan
             if isinstance(outcome, Result):
                 if outcome.HasField("changes"):
@@ -392,7 +400,8 @@ class ReadQueue:
                 unfinished.append((connection, request, read))
         for connection, request, read in unfinished:
             responses.keep_alive(connection, read)
-            # At the limit, the scan goes first, so that the connection cannot open another one.
+            # At the limit, the scan returns to the front of its queue, so that the connection
+            # cannot open another one.
             is_at_limit = self._open[connection] >= SCANS_OPEN_MAX
             self._ranges.put(connection, request, read, first=is_at_limit)
 
@@ -529,7 +538,7 @@ class ReadQueue:
         for sealed in (*self._sealed.values(), *(queries for _, _, queries in self._allowed)):
             waiting += sealed
         requests = [(connection, request) for connection, request, _, _ in waiting]
-        self.retry_blocked()
+        self.retry_blocked()  # moves the blocked queries into the queues that are emptied below
         for connection, request, read in (*self._points.empty(), *self._ranges.empty()):
             if read.scan is not None:
                 read.scan.close()
@@ -559,12 +568,16 @@ def _may_scan(txn: Txn) -> bool:
 
 
 class ReadResponses:
-    """The query results of one turn by connection. Their size counts against ``budget``."""
+    """The query results of one turn. Their size counts against ``budget``.
+
+    Only clients, which have positive connection ids, get empty replies and count in the metrics.
+    """
 
     __slots__ = ("_group", "_served", "budget", "count", "kept_alive", "moment", "of", "outbox")
 
     def __init__(self, outbox: Outbox, group: GroupId) -> None:
         self.of: dict[int, tuple[list[int], list[bytes]]] = {}
+        """The request ids and their encoded results, by connection."""
         self.count = 0
         self.kept_alive: list[int] = []
         """The connections that get an empty reply (see ``KEEP_ALIVE_SECONDS``)."""

@@ -118,13 +118,16 @@ class Replica(ReplicaBase):
         self.waiting_for = ""
         """On the leader: what a pending membership change is waiting for."""
         self.checkpoint_index = self.applied[0]
+        """The index up to which the state is known to be durable."""
         self._config = config
         self._skipped = skipped
+        """The checksum, by index, of each entry that an operator has marked to be skipped."""
         self._committed: deque[Entry] = deque()
+        """The committed entries that are not applied yet: the *backlog*."""
         self._next_commands: Sequence[Submission] | None = None
         """The commands of the first committed entry, once they are parsed."""
         self._forecast: RenewalForecast | None = None
-        """The results of the lease renewals behind an unfinished entry."""
+        """The results of the committed lease renewals that wait for the end of a sweep."""
         self._prefetch: RunningPrefetch | None = None
         self._backlog_is_due = False
         self._turns_waited = 0
@@ -189,7 +192,7 @@ class Replica(ReplicaBase):
             case ReplicaRemoved():
                 if message.replica == self.replica:
                     self.was_removed = True
-                elif message.replica == source:
+                elif message.replica == source:  # the sender's node no longer has that replica
                     self.gone.add(source)
             case _:
                 self.step_consensus(source, message, outbox)
@@ -218,7 +221,9 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Return whether the replica needs no turn after a message. Send any responses directly."""
+        """Return whether the replica needs no turn after a message. If the consensus core has only
+        responses to send, send them now.
+        """
         consensus = self.consensus
         if consensus.has_more_than_messages() or self.has_due_backlog or self.transfers.in_progress:
             return False
@@ -289,6 +294,7 @@ class Replica(ReplicaBase):
             self.consensus.appended(index, term)
             if self.is_leader:
                 self.log_timings.durable(index, outbox.moment)
+        # The messages of an earlier term are obsolete.
         if held.term == self.consensus.term:
             for target, message in held.messages:
                 self.send(target, message, outbox)
@@ -314,6 +320,7 @@ class Replica(ReplicaBase):
             if prefetch is not None:
                 prefetch.detach()
             self._next_commands = self._prefetch = None
+            # `effort` is a running total, so the difference is the work of this entry or step.
             budget.commands -= max(1, commands + self.machine.effort - effort)
         self._backlog_is_due = self.has_backlog
         if self.machine.unfinished and self.is_leader:
@@ -330,7 +337,7 @@ class Replica(ReplicaBase):
         forecast = self._forecast
         for entry in islice(self._committed, forecast.entries, None):
             if entry.level > FEATURE_LEVEL or entry.index in self._skipped:
-                return
+                return  # this entry may never run, so no later result can be predicted
             commands = self.requests.commands_of(entry) if entry.kind is EntryKind.COMMANDS else ()
             self.requests.reply_early(entry, forecast.add_entry(entry.stamp, commands), outbox)
 
@@ -341,8 +348,8 @@ class Replica(ReplicaBase):
                 self._next_commands = self.machine.unfinished[:1]
             else:
                 entry = self._committed[0]
-                is_run = entry.level <= FEATURE_LEVEL and entry.index not in self._skipped
-                if entry.kind is not EntryKind.COMMANDS or not is_run:
+                will_run = entry.level <= FEATURE_LEVEL and entry.index not in self._skipped
+                if entry.kind is not EntryKind.COMMANDS or not will_run:
                     return True
                 self._next_commands = self.requests.commands_of(entry)
             self._prefetch = self.machine.prefetch(self._next_commands)
@@ -354,6 +361,7 @@ class Replica(ReplicaBase):
         self._next_commands = self._prefetch = self._forecast = None
 
     def _apply_entry(self, entry: Entry, outbox: Outbox) -> int:
+        """Apply `entry`, reply to its clients, and return the number of its commands."""
         assert entry.index == self.applied[0] + 1, "entries must be applied in order"
         if entry.level > FEATURE_LEVEL:
             raise UnknownLevel(self.group, entry)
@@ -369,7 +377,8 @@ class Replica(ReplicaBase):
             self.applied_configuration = Configuration.decode(entry.payload)
             self.applied_configuration_index = entry.index
         self.applied = (entry.index, entry.term)
-        # The timestamps of an idle partition must not make it hash its state again and again.
+        # Without leases, an entry that only stores the log time does not count as a change.
+        # Otherwise an idle partition would hash its state again and again.
         if entry.payload != TIMESTAMP_PAYLOAD or self.machine.status().leases:
             self.state_check.applied(entry, hash_due=self.machine.hash_due)
         self.consensus.applied(entry.index)
@@ -399,17 +408,21 @@ class Replica(ReplicaBase):
 
     @property
     def has_backlog(self) -> bool:
-        """Whether there are committed entries to apply."""
-        return bool(self._committed or (self.machine.unfinished and not self.consensus.rebuilding))
+        """Whether there are committed entries to apply, or a sweep to continue."""
+        if self._committed:
+            return True
+        return bool(self.machine.unfinished) and not self.consensus.rebuilding
 
     @property
     def has_due_backlog(self) -> bool:
-        """Whether committed entries should be applied now. A follower without reads or watches may
-        collect a few until the next tick.
+        """Whether committed entries should be applied now. A partition's follower without reads or
+        watches may collect a few until the next tick.
         """
         if self._prefetch is not None and self._prefetch.is_waiting():
             return False
-        return self.has_backlog and (
+        if not self.has_backlog:
+            return False
+        return (
             self._backlog_is_due
             or self.group == CATALOG_GROUP
             or self.is_leader
@@ -427,8 +440,8 @@ class Replica(ReplicaBase):
     # --- Checkpoints and snapshots ---
 
     def compact_log(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
-        """Discard the entries up to `checkpoint_index`, but keep some for lagging followers unless
-        the log exceeds `log_bytes_max`.
+        """Discard the entries up to `checkpoint_index`. Keep some for lagging followers, unless the
+        log is close to `log_bytes_max` or has an entry that an operator made this replica skip.
         """
         tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()
@@ -477,10 +490,9 @@ class Replica(ReplicaBase):
     ) -> None:
         """Switch to a received snapshot, whose rows must be durable in `space`.
 
-        The caller must record the switch in the write-ahead log, and may delete the old rows once
-        that record is durable.
+        The consensus core must have accepted the snapshot. The caller must record the switch in the
+        write-ahead log, and may delete the old rows once that record is durable.
         """
-        # The consensus algorithm has already accepted this snapshot.
         self.state_check.reset()
         self.space = space
         self.machine = machine

@@ -4,7 +4,7 @@ Commands that arrive together become one log entry (see ``batching.py``), and ge
 it is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its read index, a stale
 one for the end of the turn.
 
-Every request gets exactly one reply, unless the node fails.
+Every request gets exactly one reply, unless the node fails or the client disconnects.
 """
 
 from collections import Counter
@@ -59,17 +59,23 @@ FAST_COMMIT_AGE_MS: Final = 1000
 """Commits count as fast if one has taken at most ``FAST_COMMIT_MS`` within this time."""
 
 COLLECTED_COMMANDS_MAX: Final = 64
-"""The number of commands from which the fixed cost of replication no longer matters."""
+"""The number of commands from which an entry is appended without waiting for more, because the
+fixed cost of replication no longer matters.
+"""
 
 THIS_NODE: Final = 0
-"""The connection id of the node's own commands. Client connections start at 1."""
+"""The connection id of the node's own commands. Client connections start at 1.
+
+Each of these commands has a *slot* instead of a request id, by which those in flight are counted.
+The slot is normally the field number of the command's type.
+"""
 
 NODES: Final = -1
 """The connection id of calls from other nodes (see ``multigroup/group_requests.py``)."""
 
 AWAITED_EXPIRY: Final = 0
-"""The slot of the expiry that queries wait for, so that it and the regular expiry never wait for
-each other. The other slots are the field numbers of commands.
+"""The slot of a lease expiry that blocked queries wait for. It differs from the slot of the regular
+expiry, so that neither delays the other.
 """
 
 
@@ -92,10 +98,12 @@ class Requests:
         self._urgent = Batcher(config, self._lease_keys)
         self._batcher = Batcher(config, self._lease_keys)
         self._pending: dict[int, Pending] = {}
+        """The entries that are appended but not applied, by index."""
         self._pending_commands = 0
         self._own: Counter[int] = Counter()
-        """The number of the node's own commands in flight, by slot (see ``AWAITED_EXPIRY``)."""
+        """The number of the node's own commands in flight, by slot (see ``THIS_NODE``)."""
         self._own_new: list[Admitted] = []
+        """Maintenance commands for the next call of ``propose``."""
         self.follow_ups: dict[bytes, Admitted] = {}
         """The node's own commands that are not appended yet, by unique name: steps of transactions,
         and maintenance that found the log full.
@@ -105,6 +113,7 @@ class Requests:
         self._query_was_blocked = False
         self._new_reads_need_leader = False
         self._batch_is_due = False
+        """Whether the queued commands must be appended without waiting for more."""
         self._commits_are_fast_until = 0
         self._postponed: list[tuple[int, Admitted]] = []
         """``finish`` commands of transactions. They wait up to one tick to share an entry."""
@@ -140,7 +149,8 @@ class Requests:
         connection = proposed.connection
         ids = proposed.ids
         from_node = connection == NODES
-        # Requests from nodes are exempt from the limit: they release locks, which reduces the load.
+        # The limit does not apply to lease renewals, or to requests from nodes, which release locks
+        # and so reduce the load.
         waiting = 0 if proposed.urgent or from_node else self._pending_commands + len(ids)
         rejection = self._check_request(waiting)
         if rejection is None and isinstance(authorizer, Error):
@@ -207,10 +217,11 @@ class Requests:
                 self._continue_revocation(query.lease.lease)
             stale = query.consistency == Query.STALE
             if stale and query.staleness_ms_max:
+                # The query ignores the locks that were acquired after this time.
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)
             if stale and query.staleness_ms_max and replica.is_leader:
-                # A leader may have been deposed, or may not know the earlier commits yet. Only a
-                # read round proves that it is up to date, so start one if the last is too old.
+                # A leader may have been deposed, or may not know the earlier commits yet. If its
+                # last confirmation is too old, it therefore runs the query as a linearizable one.
                 stale = replica.is_fresh(query.staleness_ms_max)
             if stale:
                 rejection = self._check_stale_read(query.staleness_ms_max)
@@ -220,6 +231,7 @@ class Requests:
             if rejection is not None:
                 replica.reply(connection, [request], [rejection], outbox)
             elif stale or query.consistency == Query.OPTIMISTIC:
+                # An optimistic read needs no read index: its transaction validates it at commit.
                 self.reads.add_stale(connection, request, query, outbox.arrived_at)
             elif query.consistency in (Query.LINEARIZABLE, Query.STALE):
                 self.reads.add(connection, request, query, outbox.arrived_at)
@@ -261,6 +273,7 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def _unblock_query(self) -> None:
+        """Speed up the commands that a blocked query may wait for: a ``finish`` or an expiry."""
         self.flush_postponed()
         self._query_was_blocked = True
 
@@ -319,6 +332,9 @@ class Requests:
             self._replica.reply(connection, ids, results, outbox)
 
     def _check_request(self, waiting: int, *, any_replica: bool = False) -> bytes | None:
+        """Return an encoded error if a request must be rejected. `waiting` is the length of the
+        queue including that request.
+        """
         if self.stopping:
             return error_result(UNAVAILABLE, "the node is stopping; try another node")
         if not (any_replica or self._replica.is_leader):
@@ -340,7 +356,9 @@ class Requests:
         )
 
     def abandon(self, event: Abandoned, outbox: Outbox) -> None:
-        """Stop the range queries of `event`. Their replies release the client's share."""
+        """Stop the range queries of `event`. Each still gets a reply, so that it no longer counts
+        as in flight.
+        """
         ids = self.reads.cancel(event.connection, event.ids)
         result = error_result(UNAVAILABLE, "the query was cancelled")
         self._replica.reply(event.connection, ids, [result] * len(ids), outbox)
@@ -352,13 +370,10 @@ class Requests:
     @property
     def has_new(self) -> bool:
         """Whether :meth:`propose` has commands to append or a read index to request."""
-        return bool(
-            self._own_new
-            or self._follow_ups_are_due
-            or self._query_was_blocked
-            or (self._has_batches and not self._is_collecting())
-            or self.reads.has_new
-        )
+        if self._own_new or self._follow_ups_are_due or self._query_was_blocked:
+            return True
+        has_due_batch = self._has_batches and not self._is_collecting()
+        return has_due_batch or self.reads.has_new
 
     @property
     def _has_batches(self) -> bool:
@@ -436,6 +451,7 @@ class Requests:
 
     def _propose_follow_ups(self, level: int, outbox: Outbox) -> None:
         self._log_was_full = False
+        # `propose` has just emptied `_urgent`, so it can pack the follow-ups into entries.
         for admitted in self.follow_ups.values():
             self._urgent.add(THIS_NODE, admitted)
         for batch in self._urgent.take():
@@ -505,6 +521,7 @@ class Requests:
         """Send one of `results` for each command in `batch`."""
         replica = self._replica
         position = 0
+        # `applied` does not include the entry of `batch` yet.
         moments = (
             batch.arrived_at,
             batch.taken_at,
@@ -595,8 +612,7 @@ def _own_command(submission: Submission) -> Admitted:
 
 
 def _in_slot(submission: Submission, slot: int) -> Admitted:
-    # Client commands arrive in the same format, and several batches can be merged into one log
-    # entry.
+    # The command is encoded like a client's, so that it can share an entry with client commands.
     encoded = CommandBatch(submissions=[submission]).SerializeToString()
     return Admitted([submission], [slot], encoded)
 

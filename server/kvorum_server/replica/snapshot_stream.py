@@ -17,6 +17,7 @@ from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import ReplicaId, SnapshotChunk, SnapshotMeta
 
 RESEND_TICKS = 8
+"""The ticks without progress after which unacknowledged data is sent again."""
 
 BYTES_PER_EXTRA_TICK = 4 * MIB
 """A transfer's timeout grows by one tick for this many bytes, about six seconds per GiB.
@@ -25,6 +26,7 @@ A failed transfer restarts from the beginning, so a large one is worth a longer 
 """
 
 META_KEY = MetaRow.key(0)[SPACE_BYTES:]
+"""The key, without its space, of the row that holds the applied index."""
 
 Row = tuple[bytes, bytes]
 
@@ -65,10 +67,12 @@ class SnapshotSender:
         self._config = config
         self._view = view
         self._rows: Iterator[Row] | None = view.scan(space_prefix(space), space_prefix(space + 1))
+        """The unread rows, or None after the last chunk."""
         self._next: tuple[Row, ...] = ()
         """The row that did not fit in the previous chunk."""
         self._checksum = 0
         self._produced = 0
+        """The number of the next new chunk."""
         self._acknowledged_bytes = 0
         self._unacknowledged: deque[SnapshotChunk] = deque()
         self._resend_from: int | None = None
@@ -175,6 +179,7 @@ class SnapshotReceiver:
         self.next_number = 0
         self.complete = False
         self.reported = False
+        """Whether ``SnapshotTransfers.arrived`` has returned this receiver."""
         self._meta_rows: tuple[Row, ...] = ()
         self._checksum = 0
         self._received_bytes = 0

@@ -30,14 +30,16 @@ UNLIMITED = 1 << 62
 """A budget that disables throttling."""
 
 CHUNKS_PER_TIMEOUT = 4
-"""The chunks that throttling allows per ``snapshot_timeout_ticks``, to prevent a timeout."""
+"""The fewest chunks that throttling allows per ``snapshot_timeout_ticks``, to prevent a timeout."""
 
 SNAPSHOT_REQUEST_TICKS = 8
 """The interval at which a rebuilding replica requests a snapshot."""
 
 
 class SnapshotTransfers:
-    """`new_transfer` and `new_space` return ids that are unique on this node."""
+    """One replica's transfers. `new_transfer` and `new_space` return ids that are unique on this
+    node.
+    """
 
     def __init__(
         self,
@@ -55,6 +57,7 @@ class SnapshotTransfers:
         self._new_space = new_space
         self._senders: dict[ReplicaId, SnapshotSender] = {}
         self._wanted: set[ReplicaId] = set()
+        """The followers for which ``produce`` must start a snapshot."""
         self.catch_ups = CatchUps(replica, config)
         self.rebuilding: set[ReplicaId] = set()
         """Followers that have their log, but need a snapshot because they lost their state."""
@@ -176,7 +179,8 @@ class SnapshotTransfers:
         if message.refused or not sender.acknowledge(message.next_number):
             self._give_up(source)
         elif source in self.rebuilding and sender.finished:
-            # Probe the follower again, because its log may have fallen behind meanwhile.
+            # The transfer has succeeded, but the follower's log may have fallen behind during it.
+            # `_give_up` makes the leader probe the follower again.
             self._give_up(source)
 
     def _give_up(self, target: ReplicaId) -> None:
@@ -236,7 +240,7 @@ class SnapshotTransfers:
         if receiver is None or receiver.transfer != chunk.transfer:
             if receiver is not None and receiver.complete and receiver.source == source:
                 return  # the complete snapshot is waiting for its flush
-            if chunk.number != 0:
+            if chunk.number != 0:  # the start of this transfer is missing
                 self._respond(source, chunk, 0, outbox, refused=True)
                 return
             self.abandon()

@@ -36,10 +36,10 @@ RESEND_TICKS = 40
 """The ticks after which a follower resends its hash, and a leader proposes a lost check again."""
 
 RESENDS = 10
-"""How often a follower sends its hash for one check."""
+"""The number of times that a follower sends its hash for one check."""
 
 WAIT_TICKS_MIN = 40
-"""How long the leader waits for hashes, plus twice the time that its own hash took."""
+"""The leader waits for hashes for this long, plus twice the time that its own hash took."""
 
 LONG_HASH_MS, LONG_HASH_FACTOR = 60_000, 10
 """If hashing takes longer than ``LONG_HASH_MS``, checks are at least ``LONG_HASH_FACTOR`` hashing
@@ -158,6 +158,7 @@ class StateCheck:
         """The entry whose state must be hashed next, or None."""
         self._hasher: StateHasher | None = None
         self._own: StateHash | None = None
+        """This replica's hash in the latest check, once it is complete."""
         self._own_ticks = 0
         """The ticks since this replica finished its hash."""
         self._hash_ticks = 0
@@ -170,8 +171,11 @@ class StateCheck:
         self._format = 1
         """The hash format to request. Older releases ignore a request for a newer one."""
         self._has_changed = False
+        """Whether any commands were applied since the latest check."""
         self._wanted = False
+        """Whether an operator has requested a check."""
         self._proposed_ticks = 0
+        """The ticks until a check that was proposed but not applied may be proposed again."""
         self.index = 0
         """The entry at which this replica has last started a check."""
         self.last_result: StateCheckResult | None = None
@@ -283,8 +287,8 @@ class StateCheck:
     def lacks_majority(self) -> bool:
         """Whether the hashes differ and none has a majority.
 
-        This raises an alarm and repairs nothing. The leader stops sending snapshots, because copies
-        of its possibly corrupt data would form a majority.
+        The node then shows an alarm and repairs nothing. The leader stops sending snapshots,
+        because copies of its possibly corrupt data would form a majority.
         """
         return (
             self.last_result is not None
@@ -306,7 +310,7 @@ class StateCheck:
         self._hashes[source] = message.hash
         own = self._own
         if self.last_result is not None and own is not None and self.last_result.index == own.index:
-            # The round is complete, but this hash is late or its sender missed the StateDamage.
+            # The check is complete, but this hash is late or its sender missed the StateDamage.
             self._compare(own, outbox)
 
     def _compare_when_due(
@@ -364,8 +368,9 @@ class StateCheck:
         if self._due_index is not None or self._hasher is not None:
             return True
         own = self._own
-        result = self.last_result
-        return own is not None and (result is None or result.index < own.index)
+        if own is None:
+            return False
+        return self.last_result is None or self.last_result.index < own.index
 
     def _is_due(self, log_time: int) -> bool:
         interval_ms = self._config.state_hash_interval_ms
@@ -377,6 +382,6 @@ class StateCheck:
         if self.last_result is not None and self.last_result.differs:
             return log_time - self._entry[1] >= interval_ms // RECHECK_DIVISOR
         if not self._entry[0]:
-            # The first round after startup waits for one interval.
+            # The first check after startup waits for one interval.
             self._entry = (0, self._entry[1] or log_time)
         return self._has_changed and log_time - self._entry[1] >= interval_ms

@@ -85,8 +85,8 @@ def _is_old_value(view: RowSource, space: int, key: bytes, compacted: int) -> bo
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     """Yield the shared rows, without their space.
 
-    Omit the ``CLEARED`` row, and past versions, their values and events at or below the compacted
-    revision.
+    Omit the cleanup's cursor (the ``CLEARED`` row). At or below the compacted revision, also omit
+    the events, the past versions and their values.
     """
     for key, value, is_shared in _marked_rows(view, space):
         if is_shared:
@@ -117,7 +117,9 @@ class StateHasher:
         self._sum = 0
 
     def advance(self, rows_max: int) -> int | None:
-        """Hash about `rows_max` rows; large rows count as several. Return the hash at the end."""
+        """Hash about `rows_max` rows; large rows count as several. Return the hash, or None if rows
+        remain.
+        """
         total = self._sum
         budget = rows_max
         time_slice = TimeSlice(self._view.clock)
