@@ -1,10 +1,12 @@
 """Authenticates and authorizes requests against the node's replica of the catalog.
 
-An isolated replica may miss a revocation. With auth enabled, the node therefore rejects requests
-after ``STALE_MS_MAX`` without contact to the catalog's leader. It still serves stale reads of
+The *accounts* are that replica's users, roles and auth settings. An isolated replica may miss a
+revocation. With auth enabled, the node therefore rejects requests after ``STALE_MS_MAX`` without
+contact to the catalog's leader. It still serves status requests. It also serves stale reads of
 groups that have not changed since then, which reveal only data that the user could already read.
 
-It may also miss a new user, password or grant, so its rejections have the code UNAVAILABLE.
+An isolated replica may also miss a new user, password or grant. A rejection that may be due to
+outdated accounts therefore has the retryable code UNAVAILABLE.
 """
 
 from collections.abc import Mapping
@@ -47,8 +49,8 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 STALE_MS_MAX = 10_000
-"""How long a node uses accounts that it cannot confirm, but at least ``STALE_TIMEOUTS`` maximum
-election timeouts.
+"""How long a node uses accounts that it cannot confirm. If ``STALE_TIMEOUTS`` maximum election
+timeouts are longer, they apply instead.
 """
 STALE_TIMEOUTS = 10
 RENEWALS_MAX = 1000
@@ -83,10 +85,12 @@ class Access:
         self._directory = directory
         self._requires_tls = requires_tls
         self._fresh_at: int | None = None
+        """The last time at which the accounts were current, or None if they never were."""
         self._now = 0
         self._readable_revisions: dict[GroupId, int] = {}
         """The revision of each partition shortly before the permissions became stale."""
         self._compiled: dict[int, Permissions] = {}
+        """Each user's permissions, cached for one table of accounts and its version."""
         self._compiled_of: AccountTable | None = None
         self._compiled_version = 0
         self.used_tokens: set[str] = set()
@@ -122,7 +126,8 @@ class Access:
         # The setting is unknown until this node first contacts the catalog's leader, and while its
         # replica is rebuilding. A node that accepts plaintext can assume that auth is disabled,
         # because auth cannot be enabled while any node accepts plaintext.
-        return self._requires_tls and (accounts is None or self._fresh_at is None)
+        is_unknown = accounts is None or self._fresh_at is None
+        return self._requires_tls and is_unknown
 
     @property
     def _accounts(self) -> AccountTable | None:
@@ -158,7 +163,9 @@ class Access:
 
     @property
     def next_tick_at(self) -> int:
-        """An upper bound of the current time, for :meth:`is_confirmed_since`."""
+        """An upper bound of the current time, for :meth:`is_confirmed_since`. This class learns the
+        time only at each tick.
+        """
         return self._now + self.config.tick_ms
 
     def is_confirmed_since(self, time: int) -> bool:
@@ -178,6 +185,7 @@ class Access:
         return replica is not None and replica.consensus.leader is not None
 
     def _if_current(self, rejection: Error) -> Error:
+        """Return `rejection`, or a retryable error if the accounts may be outdated."""
         return rejection if self.is_confirmed else unconfirmed(rejection.message)
 
     @property
@@ -197,6 +205,7 @@ class Access:
         accounts = self._accounts
         if accounts is None or not accounts.enabled:
             return None
+        # A client that has not logged in may send its user name in place of a token.
         claimed = claimed_user(token)
         if claimed is not None and claimed != name:
             reason = (
@@ -305,7 +314,8 @@ class Access:
         """
         accounts = self._accounts
         has_lost_accounts = accounts is None and self._fresh_at is not None
-        if has_lost_accounts or (self._is_stale and not allow_stale):
+        is_too_stale = self._is_stale and not allow_stale
+        if has_lost_accounts or is_too_stale:
             return Error(
                 code=UNAVAILABLE,
                 message="this node's permission data may be stale; try another node",
@@ -321,9 +331,11 @@ class Access:
             return Error(code=UNAUTHENTICATED, message=f"user {identity.name!r} was removed")
         if identity.password_version and identity.password_version != user.password_version:
             is_newer = identity.password_version > user.password_version
-            # Below that level, a restore can lower the version.
+            # A newer version normally means that this node lags. Below MONOTONIC_VERSIONS_LEVEL,
+            # it can also mean that a restore has lowered the stored version.
             is_ordered = self._directory.level >= MONOTONIC_VERSIONS_LEVEL
-            if is_newer and (is_ordered or not self.is_confirmed):
+            may_lag = is_ordered or not self.is_confirmed
+            if is_newer and may_lag:
                 return unconfirmed(f"the login of {identity.name!r} used a newer password")
             reason = f"the password of {identity.name!r} has changed: log in again"
             return Error(code=UNAUTHENTICATED, message=reason)
@@ -370,10 +382,10 @@ class Access:
             replica.machine.keys_of_lease,
             partial(self.auditor.denied, request.connection, identity),
             self.config,
-            user.name if user is not None and user.HasField("password") else "",
+            password_owner=user.name if user is not None and user.HasField("password") else "",
             # Whether a denial is final. It always is on a leader, where the retry of a denied
             # command could otherwise be applied after later commands of its batch.
-            replica.is_leader or self.is_confirmed,
+            is_current=replica.is_leader or self.is_confirmed,
         )
 
     def _reads_only_old_data(self, request: Proposed | Queried, replica: Replica) -> bool:

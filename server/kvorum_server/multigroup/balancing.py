@@ -24,7 +24,7 @@ HAND_OVER_TICKS = 8
 """The minimum interval between two transfers that a node starts for balancing."""
 
 DOUBLINGS_MAX = 6
-"""How often failed transfers can double ``preferred_leader_wait_ms``."""
+"""The number of times that failed transfers can double ``preferred_leader_wait_ms``."""
 
 
 class Balancing:
@@ -42,9 +42,11 @@ class Balancing:
         self._failed_transfers: dict[GroupId, int] = {}
         """The number of unsuccessful transfers to each group's preferred leader."""
         self._handed_over = 0
+        """The tick of the last transfer."""
         self._nodes: tuple[RingNode, ...] = ()
         self._replicas = 0
         self._targets: Targets = {}
+        """The result of ``target_nodes``, cached for ``_nodes`` and ``_replicas``."""
         self._last_balanced_state: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
         """The inputs of ``plan`` when it last found nothing to move."""
         self.waiting_for = ""
@@ -75,7 +77,7 @@ class Balancing:
         lost = {
             member
             for member, since in self._absent_since.items()
-            if 0 < absence_ticks_max < self._ticks - since
+            if 0 < absence_ticks_max < self._ticks - since  # a limit of 0 means never
         }
         full = replica.consensus.status().full_replicas
         able = connected.difference(map(replica.identity_of, full))
@@ -130,10 +132,10 @@ class Balancing:
         """Transfer the leadership of `replica` to the node `successor`, if that node has been
         healthy for at least ``preferred_leader_wait_ms``.
 
-        Healthy means connected, fit, caught up, with free space, and neither draining nor leaving.
-        The wait keeps a flapping node from taking over each time it returns, and it doubles after
-        each failed transfer. A node transfers one group at a time, because a group rejects commands
-        during its transfer.
+        A healthy node is connected, passes ``Fitness.may_lead``, has caught up, has free space, and
+        is neither draining nor leaving. The wait keeps a flapping node from taking over each time
+        it returns, and it doubles after each failed transfer. A node transfers one group at a time,
+        because a group rejects commands during its transfer.
         """
         if not self._is_healthy(successor, replica, catalog):
             self._healthy_since.pop(replica.group, None)

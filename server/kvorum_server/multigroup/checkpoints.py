@@ -21,7 +21,7 @@ FULL_DISK_MS = 1000
 """Interval between checkpoints while the disk is full."""
 
 PAUSED_MS = 5000
-"""The interval while deletes are paused until their history has been removed."""
+"""The same interval while a full disk has paused deletes until their history is removed."""
 
 Action = Callable[[Outbox], None]
 """A callback for the completion of a flush."""
@@ -51,11 +51,14 @@ class Checkpoints:
         self._replicas = replicas
         self._last_flush = 0
         self._in_flight: list[Action] | None = None
+        """The actions of the running flush, or None. ``_waiting`` has those of the next flush."""
         self._waiting: list[Action] = []
         self._wanted = False
+        """Whether a checkpoint is waiting for its flush."""
         self._log_bytes = 0
         self._log_entries = 0
         self._begun_at: int | None = None
+        """When the last checkpoint started. ``_log_bytes`` and ``_log_entries`` count from then."""
         self._is_overdue = False
         self._has_rows = False
         self._is_disk_full = self._deletes_are_paused = False
@@ -70,7 +73,8 @@ class Checkpoints:
     def check_logs(self, *, disk_full: bool, deletes_are_paused: bool) -> None:
         """Request a checkpoint if any log needs to be compacted. Called once per tick."""
         self._is_disk_full = disk_full
-        # Between two steps of deletes, a flush contains no copies of deleted values.
+        # On a full disk, deletes run in steps. A pause ends when the history of the last step is
+        # removed, so a flush at that moment contains no copies of deleted values.
         if self._deletes_are_paused and not deletes_are_paused:
             self._is_requested = True
         self._deletes_are_paused = deletes_are_paused
@@ -81,13 +85,9 @@ class Checkpoints:
         # - It holds an entry that this node did not apply because an operator ran `recover
         #   --skip-entry`. A new replica would receive that entry from this log and apply it.
         self._is_overdue = any(
-            (
-                replica.consensus.log_bytes > self._config.log_bytes_max
-                or replica.holds_skipped_entry
-            )
-            and replica.applied[0] > replica.log_start
-            and not replica.consensus.rebuilding
+            replica.consensus.log_bytes > self._config.log_bytes_max or replica.holds_skipped_entry
             for replica in self._replicas.values()
+            if replica.applied[0] > replica.log_start and not replica.consensus.rebuilding
         )
 
     def count(self, records: list[Record]) -> int:
@@ -113,14 +113,17 @@ class Checkpoints:
             self._begun_at = now
         config = self._config
         full_disk_ms = PAUSED_MS if self._deletes_are_paused else FULL_DISK_MS
+        elapsed_ms = now - self._begun_at
+        has_old_entries = self._log_entries > 0 and elapsed_ms >= config.checkpoint_age_ms
+        # Deleted data frees its space only after a checkpoint.
+        may_free_space = self._is_disk_full and self._has_rows and elapsed_ms >= full_disk_ms
         due = (
             self._log_bytes >= min(config.checkpoint_bytes, config.log_bytes_max)
             or self._log_entries >= config.checkpoint_entries
-            or (self._log_entries > 0 and now - self._begun_at >= config.checkpoint_age_ms)
+            or has_old_entries
             or self._is_overdue
             or self._is_requested
-            # Deleted data frees its space only after a checkpoint.
-            or (self._is_disk_full and self._has_rows and now - self._begun_at >= full_disk_ms)
+            or may_free_space
         )
         if not due or self._wanted:
             return

@@ -2,7 +2,9 @@
 
 Heartbeats need neither a disk nor more than a quorum, so no election replaces such a leader. Nodes
 therefore exchange ``FitnessReport`` messages. Leadership moves only to a node of a strictly better
-rank, and balancing never moves it to a worse one, so it cannot move in circles.
+``rank``, and balancing never moves it to a worse one, so it cannot move in circles.
+
+A *link* is a peer whose reports arrive. The *accounts* are the users and roles in the catalog.
 """
 
 from collections.abc import Collection, Mapping
@@ -54,15 +56,20 @@ class Fitness:
         self._config = config
         self._peers = peers
         self._interval_ms = config.election_ticks_max * config.tick_ms
-        self.own = FitnessReport(0, False, False, (), self._interval_ms * 5 // 2)
+        valid_ms = self._interval_ms * 5 // 2  # long enough for one report to be lost
+        self.own = FitnessReport(
+            sync_ms=0, is_slow=False, lacks_accounts=False, links=(), valid_ms=valid_ms
+        )
         self._reports: dict[NodeId, FitnessReport] = {}
         self._expires_at: dict[NodeId, int] = {}
         """The tick at which each report expires. Ticks do not advance while this node is paused."""
         self._ticks = self._send_at = self._fast_at = 0
+        """``_fast_at`` is the last tick with a fast disk. ``_send_at`` is in milliseconds."""
         self._links_count_at: dict[NodeId, int] = {}
         """The tick from which each peer's links count (see ``CONNECT_TIMEOUTS``)."""
         self._had_slow_disk = False
         self._outranked_since: dict[GroupId, int] = {}
+        """The tick since which each group that this node leads has had a better voter."""
         self._stalls = RecentStalls(config)
         self._probations: dict[NodeId, Probation] = {}
 
@@ -171,7 +178,9 @@ class Fitness:
         return {peer for peer in self._peers if self.may_lead(peer)}
 
     def is_too_slow(self, peer: NodeId) -> bool:
-        """Return whether a transfer to `peer` would only interrupt writes."""
+        """Return whether `peer`, unlike this node, is too slow to vote. A transfer to it would only
+        interrupt writes.
+        """
         return self.cannot_vote(peer) and not self.cannot_vote(None)
 
     def cannot_vote(self, peer: NodeId | None) -> bool:
@@ -223,9 +232,11 @@ class Fitness:
             since = self._outranked_since[replica.group] = earlier.get(replica.group, self._ticks)
             if self._ticks - since < self._config.election_ticks_max:
                 continue
-            if self.own.is_slow and not (is_outpaced or self.is_hung or self.own.lacks_accounts):
+            # A slow disk alone is not a reason until the peers have proven to be faster.
+            has_reason = is_outpaced or self.is_hung or self.own.lacks_accounts
+            if self.own.is_slow and not has_reason:
                 continue
-            if hand_over(replica, successors, None):
+            if hand_over(replica, successors, target=None):
                 started.append(replica)
                 outbox.transitions.append(
                     replica.transition("unfit to lead", {"reason": self._reason()})
@@ -236,6 +247,7 @@ class Fitness:
         report = self._reports[peer]
         if report.is_slow or rank(report) >= rank(self.own):
             return False
+        # If only its links make the peer better, they must have lasted for `CONNECT_TIMEOUTS`.
         return (
             self.own.is_slow or self.own.lacks_accounts or self._ticks >= self._links_count_at[peer]
         )
@@ -247,7 +259,8 @@ class Fitness:
         fast: dict[int, NodeId] = {}
         for member, peer in reachable(replica, self._reports).items():
             report = self._reports.get(peer, own)
-            if not report.is_slow and (not own.is_slow or FASTER * report.sync_ms <= own.sync_ms):
+            is_fast_enough = not own.is_slow or FASTER * report.sync_ms <= own.sync_ms
+            if is_fast_enough and not report.is_slow:
                 fast[member] = peer
         if not can_serve(status.configuration, fast):
             return []

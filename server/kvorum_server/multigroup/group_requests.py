@@ -68,6 +68,7 @@ class GroupRequest:
     """The ``DeferredRequest.name`` of the call, or empty."""
     hops: int = 0
     is_overdue: bool = False
+    """Whether the retry interval has passed without a response."""
 
 
 class GroupRequests:
@@ -75,7 +76,7 @@ class GroupRequests:
     turn.
     All these commands are idempotent, and the code that sends one retries until it observes the
     effect. This class may therefore drop a command. It does so after a few redirects that reach no
-    leader, or immediately after a BUSY error.
+    leader, or immediately after a BUSY or UNCERTAIN error.
     """
 
     def __init__(
@@ -113,7 +114,7 @@ class GroupRequests:
                 break  # calls are ordered by age
             if not call.is_overdue:
                 call.is_overdue = True
-                self._leaders.pop(call.group, None)
+                self._leaders.pop(call.group, None)  # the presumed leader may have failed
             if age >= self._timeout_ticks:
                 del self._calls[number]
         for name in [name for name, at in self._deferred_requests.items() if at <= self._ticks]:
@@ -186,6 +187,9 @@ class GroupRequests:
         return reachable[self._last_number % len(reachable)] if reachable else None
 
     def _send(self, number: int, call: GroupRequest, target: NodeId | None, outbox: Outbox) -> None:
+        """Send `call` to `target`. Without a target, drop it; a deferred request is then retried at
+        the next tick.
+        """
         if target is None:
             del self._calls[number]
             if call.deferred in self._deferred_requests and not call.is_overdue:
@@ -210,6 +214,7 @@ class GroupRequests:
         result = Result.FromString(response.result)
         error = result.error
         # Success and the codes below NOT_LEADER are final results, which only the leader returns.
+        # The exception is WRONG_GROUP, which comes from a node without a replica.
         if error.code < NOT_LEADER and error.code != WRONG_GROUP:
             self._leaders[call.group] = peer
             del self._calls[response.number]
@@ -217,6 +222,8 @@ class GroupRequests:
             if call.on_result is not None:
                 call.on_result(result)
             return
+        # A busy leader is still the leader. After UNCERTAIN the command may have been applied. In
+        # both cases the call is dropped instead of redirected.
         target = None
         if error.code != BUSY:
             self._leaders.pop(call.group, None)

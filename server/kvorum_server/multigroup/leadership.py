@@ -51,6 +51,7 @@ def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | 
         and member.identity in connected
         and target in (None, member.identity)
     ]
+    # `any` stops at the first transfer that starts.
     return any(
         replica.consensus.transfer(candidate) for _, candidate in sorted(candidates, reverse=True)
     )
@@ -60,4 +61,4 @@ def leave_full_disk(replica: Replica, connected: Collection[NodeId]) -> None:
     """Transfer the leadership of `replica` to a connected voter that has free disk space."""
     status = replica.consensus.status()
     with_space = map(status.configuration.identity_of, status.replicas_with_space)
-    hand_over(replica, set(connected).intersection(with_space), None)
+    hand_over(replica, set(connected).intersection(with_space), target=None)

@@ -108,6 +108,7 @@ class MembershipManager:
         """Unsent renewals of tokens. ``tick`` sends them too."""
         self._ticks = self._checked_at = 0
         self._seen_catalog = 0
+        """The catalog's applied index at the last check of all groups."""
         self._seen: dict[GroupId, Configuration] = {}
         """Each replica's applied configuration at the last membership check."""
         self._is_releasing = False
@@ -141,10 +142,11 @@ class MembershipManager:
                 renewals = RenewTokens(renewals=self.token_renewals)
                 self.token_renewals = []
                 self.call(Submission(renew_tokens=renewals), outbox)
-        if checks_all_groups or (
-            self._is_releasing
-            and not any(replica.has_backlog for replica in self._replicas.by_group.values())
-        ):
+        # Between checks, continue releasing whenever all committed entries have been applied.
+        continues_release = self._is_releasing and not any(
+            replica.has_backlog for replica in self._replicas.by_group.values()
+        )
+        if checks_all_groups or continues_release:
             catalog = self._directory.catalog
             self._is_releasing = (
                 catalog is not None
@@ -157,7 +159,7 @@ class MembershipManager:
             if checks_all_groups or group not in self._settled
         ]
         for replica in replicas:
-            self._settled.add(replica.group)
+            self._settled.add(replica.group)  # `_reconcile` undoes this if a change is pending
             before = self._seen.get(replica.group)
             self._seen[replica.group] = replica.applied_configuration
             if replica.is_leader:
@@ -202,7 +204,7 @@ class MembershipManager:
         self._settled.discard(replica.group)
         if catalog is None:
             # Without a catalog, this node cannot know the placement, so another should lead.
-            hand_over(replica, self._fitness.working_peers, None)
+            hand_over(replica, self._fitness.working_peers, target=None)
             return
         placement = catalog.placement(replica.group)
         configuration = replica.consensus.configuration
@@ -211,6 +213,7 @@ class MembershipManager:
             self._settled.add(replica.group)
             replica.waiting_for = ""
             return
+        # The planner moves only partitions, and only if there are several.
         is_moving = catalog.roster.is_spread and replica.group != CATALOG_GROUP
         able = replica.consensus.with_state().intersection(self._alive(replica))
         step = next_step(
@@ -228,6 +231,7 @@ class MembershipManager:
         if step.configuration is None:
             if not step.waiting:
                 self._settled.add(replica.group)
+                # The catalog is not cached, because its `waiting_for` also depends on balancing.
                 if replica.group != CATALOG_GROUP:
                     self._up_to_date[replica.group] = configuration, placement.version
             return
@@ -356,11 +360,15 @@ class MembershipManager:
         # time without a leader. If the change that added this replica was not committed, the next
         # leader does not know the replica. That leader may add a new one with a higher id instead.
         report = None if catalog is None else catalog.roster.reports.get(replica.group)
+        # A report that is not newer than this replica's own configuration shows nothing. A replica
+        # without voters has applied no configuration yet.
         if report is None or (applied.voters and report.index <= index):
             return applied.replica_of(self._identity) is None and self._is_orphaned(replica)
         is_member = self._identity in report.voters or self._identity in report.learners
-        is_known = report.next_replica > replica.replica
-        return not is_member and (is_known or self._is_orphaned(replica))
+        if is_member:
+            return False
+        was_added = report.next_replica > replica.replica
+        return was_added or self._is_orphaned(replica)
 
     def _is_orphaned(self, replica: Replica) -> bool:
         """Return whether `replica` is a learner without leader contact for ``ORPHAN_TIMEOUTS``."""
@@ -460,7 +468,9 @@ class MembershipManager:
         return "has a hung disk" if is_hung else "is not connected"
 
     def is_reachable(self, identity: NodeId) -> bool:
-        """Return whether the node `identity` works. Call this on the catalog's leader."""
+        """Return whether the node `identity` responds and its disk does not hang. Call this on the
+        catalog's leader.
+        """
         return identity in self._alive(self._replicas.by_group[CATALOG_GROUP]).values()
 
     def removal_obstacle(self, identity: NodeId) -> str | None:

@@ -15,6 +15,7 @@ class PlaintextPeers:
 
     def __init__(self) -> None:
         self._accepts: dict[NodeId, bool | None] = {}
+        """None for a peer whose release does not report the value."""
 
     def connected(self, event: PeerConnected) -> None:
         """Record the peer's value."""
@@ -24,6 +25,7 @@ class PlaintextPeers:
     def obstacle(self, members: Iterable[Contact]) -> str | None:
         """Return a message about the first of `members` that may accept plaintext, or None."""
         for member in members:
+            # This node and members that never connected are checked by `auth_obstacle`.
             accepts = self._accepts.get(member.identity, False)
             if accepts is None:
                 return (

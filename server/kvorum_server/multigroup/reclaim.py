@@ -22,6 +22,7 @@ from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import CATALOG_GROUP
 
 STRANDED_MS = 3000
+"""The minimum of ``stranded_ms``."""
 
 CATCH_UP_MS = 30_000
 """How long a request waits for the replicas to apply a compaction, or to discard their state."""
@@ -82,11 +83,14 @@ class Reclaims:
         self._run: Iterator[None] | None = None
         self._started = self._finished = 0
         self._is_wanted = self._must_rewrite = False
+        """Whether a request waits for a run to start, and whether ``emit`` must start a rewrite."""
         self._is_rewritten: bool | None = None
+        """Whether the last rewrite was complete, or None while it is running."""
         self._error = ""
         self._reclaimed: tuple[tuple[int, int], ...] | None = None
         """The space and compacted revision of each replica at the start of the last run."""
         self._batches = 0
+        """The additional batches of history that ``clean`` may delete before the next tick."""
         self.has_work = False
         """Whether the next turn must call ``clean`` and ``emit``."""
 
@@ -115,7 +119,8 @@ class Reclaims:
         while self._stranded:
             replica = self._stranded.pop()
             if replica.consensus.rebuilding:
-                # The rows may still exist, and their deletion needs a write to wait for.
+                # `lose_state` writes no record for a rebuilding replica. Its rows may still exist,
+                # and `when_durable` below needs a write to wait for.
                 outbox.records.append(StateLost(replica.group, replica.replica))
             replica.lose_state(outbox)
             outbox.when_durable.append(partial(self._engine.drop, replica.space))
@@ -170,11 +175,13 @@ class Reclaims:
             return
         self._stranded += stranded
         deadline = self._now + CATCH_UP_MS
+        # Wait until `tick` has dropped the rows.
         for key in [MetaRow.key(replica.space) for replica in stranded]:
             while self._engine.get(key) and self._now < deadline:
                 yield
 
     def _find_stranded(self) -> Generator[None, None, list[Replica]]:
+        """Observe the followers for several election timeouts, and return the stranded ones."""
         # A replica must stay stranded for a whole election timeout, so that it notices a failed
         # leader first. Count ticks, because the clock also advances while the process is paused.
         config = self._config
@@ -207,6 +214,7 @@ class Reclaims:
         return stranded
 
     def _catch_up(self, request: ReclaimRequested) -> Steps:
+        """Wait until the replicas have applied the compactions of `request`."""
         deadline = self._now + CATCH_UP_MS
         has_run = False
         while True:
@@ -241,9 +249,10 @@ class Reclaims:
         if self._now < self._check_at:
             return False
         self._check_at = self._now + CHECK_MS
-        return self._space.has_much_garbage() or (
-            self._space.is_over_quota and self._compacted_revisions() != self._reclaimed
-        )
+        if self._space.has_much_garbage():
+            return True
+        # Over the quota, another run helps only if something was compacted since the last one.
+        return self._space.is_over_quota and self._compacted_revisions() != self._reclaimed
 
     def _compacted_revisions(self) -> tuple[tuple[int, int], ...]:
         replicas = self._replicas.values()
@@ -268,9 +277,10 @@ class Reclaims:
         self._check_at = max(self._check_at, self._now + (self._now - started_at))
 
     def _delete_history(self) -> Iterator[None]:
+        """Wait until no compacted history is left, and speed up its deletion."""
         cleanups = self._space.cleanups
         while self._space.cleanups == cleanups:
-            self._batches = -(-self._config.tick_ms // BATCH_MS)
+            self._batches = -(-self._config.tick_ms // BATCH_MS)  # rounded up
             yield
 
     def _checkpoint(self) -> Steps:

@@ -1,8 +1,8 @@
 """Computes the next step from a group's actual members towards its desired members.
 
-The catalog lists the nodes that should hold a replica of a group (its *placement*). The group's log
-lists those that do (its *configuration*). The leader compares the two at every tick and takes one
-step, which is one log entry. A blocked change has a one-line reason, shown by ``status``.
+A group's placement has a *seat* for each node that should hold a replica. The leader compares the
+placement with the group's configuration and takes one step at a time, which is one log entry. A
+blocked change has a one-line reason, shown by ``status``.
 
 A voter cannot be demoted to a learner in one step. It is removed and added again with a new id.
 """
@@ -129,6 +129,10 @@ def _with_voters(
     def seat_of(replica: ReplicaId) -> Seat | None:
         return seats.get(configuration.identity_of(replica) or 0)
 
+    def has_voting_seat(replica: ReplicaId) -> bool:
+        seat = seat_of(replica)
+        return seat is not None and seat.voter
+
     behind: list[str] = []
     kept: set[NodeId] = set()
     ready: list[ReplicaId] = []
@@ -145,8 +149,7 @@ def _with_voters(
     voters = [
         replica
         for replica in configuration.voters
-        if ((seat := seat_of(replica)) is not None and seat.voter)
-        or configuration.identity_of(replica) in kept
+        if has_voting_seat(replica) or configuration.identity_of(replica) in kept
     ]
     # When partitions move automatically, `seats` can change again before the previous change is
     # complete. A leaving voter may then have no named replacement, and would be removed before any

@@ -100,13 +100,16 @@ class ReplicaManager:
         self.has_bootstrapped = recovered.bootstrap is not None
         """Whether the bootstrap record is durable, so that it may be sent to peers."""
         self.stopping = self._retention_is_stale = False
+        """``_retention_is_stale`` makes the turn recompute ``Effects.retain_after``."""
         self.peers: set[NodeId] = set()
         self.fitness = Fitness(config, self.peers)
         self._plaintext_peers = PlaintextPeers()
         self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
         self._now = 0
         self._log_time_at_stop: dict[GroupId, int] = {}
+        """The log time that each partition must store before the node stops."""
         self._active: dict[GroupId, Replica] = {}
+        """The replicas that the current or next turn visits. All others are idle."""
         self._overlay = Overlay(engine)
         self._clock = engine.clock
         self._replicas = ReplicaRegistry(
@@ -296,7 +299,7 @@ class ReplicaManager:
         busy = [
             replica
             for replica in self._active.values()
-            if replica.has_work or (replica.has_due_backlog and not self._must_delay_apply(replica))
+            if replica.has_work or self._can_apply(replica)
         ]
         # Rotate the order, because all groups share the turn's budget.
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
@@ -308,11 +311,11 @@ class ReplicaManager:
         # Applying a large entry takes milliseconds, so let the node send its messages and write its
         # log records first. A follower also waits until its own log write is durable, because the
         # leader is waiting for the follower's acknowledgement of that write.
-        leaving = bool(outbox.records or outbox.urgent or outbox.messages)
+        has_output = bool(outbox.records or outbox.urgent or outbox.messages)
         applying = []
         for replica in self._active.values():
             if replica.has_due_backlog:
-                must_delay_apply = leaving or self._must_delay_apply(replica)
+                must_delay_apply = has_output or self._must_delay_apply(replica)
                 # While the storage engine has too many unflushed rows, a follower applies nothing.
                 # A leader keeps applying, and rejects new client requests instead.
                 if self.space.status.engine_is_behind and not replica.is_leader:
@@ -322,9 +325,14 @@ class ReplicaManager:
                     applying.append(replica)
         return applying
 
+    def _can_apply(self, replica: Replica) -> bool:
+        return replica.has_due_backlog and not self._must_delay_apply(replica)
+
     def _must_delay_apply(self, replica: Replica) -> bool:
+        """Return whether `replica` is a follower that should wait for a log sync or a flush."""
         awaits_sync = bool(self._writes) and not replica.requests.reads.waiting
-        return (awaits_sync or self.space.status.engine_is_behind) and not replica.is_leader
+        must_wait = awaits_sync or self.space.status.engine_is_behind
+        return must_wait and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
         """Include `replica` in the current turn, which visits only active replicas."""
@@ -334,6 +342,7 @@ class ReplicaManager:
         return replica
 
     def _wake(self, replica: Replica) -> None:
+        """Bring the clocks of an idle `replica` up to date."""
         replica.consensus.advance_to(self._replicas.ticks)
         replica.at(self._now)
 
@@ -445,7 +454,9 @@ class ReplicaManager:
                     f"this node holds no replica of group {group}; reload the partition table",
                     leader=self.directory.holder_address(group),
                 )
-            outbox.reply(connection, group, list(ids), [result] * len(ids), 0, 0, 0)
+            outbox.reply(
+                connection, group, list(ids), [result] * len(ids), term=0, log_time=0, revision=0
+            )
             return None
         return self._activate(replica)
 
@@ -461,12 +472,14 @@ class ReplicaManager:
         replica = self.replicas.get(envelope.group)
         target = envelope.target_replica
         is_gone = self._replicas.is_gone(envelope.group, target)
-        if not is_gone and (replica is None or replica.replica != target):
+        is_missing = replica is None or replica.replica != target
+        if is_missing and not is_gone:
             replica = self._membership.begin(peer, envelope, outbox)
         if replica is not None and replica.replica == target:
             if self._active.get(replica.group) is replica:
                 replica.step(peer, envelope, outbox)
                 return
+            # An idle replica stays idle if the message needs only a response, as a heartbeat does.
             self._wake(replica)
             replica.step(peer, envelope, outbox)
             if replica.is_done(outbox):
@@ -475,6 +488,7 @@ class ReplicaManager:
             else:
                 self._active[replica.group] = replica
         elif is_gone and not isinstance(envelope.message, ReplicaRemoved):
+            # ReplicaRemoved gets no response, or two removed replicas would exchange it forever.
             outbox.send_message(
                 peer,
                 envelope.group,
@@ -564,7 +578,7 @@ class ReplicaManager:
             # Followers authorize reads with their own catalog, so it must not lag by a tick.
             is_catalog = replica.group == CATALOG_GROUP
             replica.consensus.watched = is_catalog or self._watches.is_watched(replica.group)
-            replica.consensus.advance_to(ticks - 1)
+            replica.consensus.advance_to(ticks - 1)  # `replica.tick` counts the current tick
             if replica.tick(self._now, space, self.peers, outbox):
                 self._activate(replica)
             else:
@@ -586,6 +600,7 @@ class ReplicaManager:
             for replica in self._membership.tick(outbox):
                 if replica.consensus.has_ready() or replica.requests.has_new:
                     self._activate(replica)
+            # Forget the replicas that the membership check has removed.
             for group, replica in list(self._active.items()):
                 if self.replicas.get(group) is not replica:
                     del self._active[group]
@@ -610,7 +625,8 @@ class ReplicaManager:
             status = replica.machine.status()
             # See IDLE_TIMESTAMP_INTERVAL_MS for a partition without leases.
             is_stale = replica.log_time - status.log_time >= TIMESTAMP_INTERVAL_MS
-            is_needed = status.leases > 0 or (status.revision > 1 and is_stale)
+            has_old_writes = status.revision > 1 and is_stale  # an empty partition is at 1
+            is_needed = status.leases > 0 or has_old_writes
             if replica.consensus.rebuilding or not is_needed:
                 continue
             self._log_time_at_stop[replica.group] = replica.log_time
@@ -674,7 +690,7 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether the no-ops requested at shutdown are on this node's disk. Their timestamps
+        """Whether the timestamp entries requested at shutdown are on this node's disk. They
         preserve the remaining TTLs of leases across a restart.
         """
         if self._log_time_at_stop and self._writes:

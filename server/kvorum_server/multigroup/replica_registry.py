@@ -75,6 +75,8 @@ class ReplicaRegistry:
         self.config = config
         self.bootstrap: Bootstrap | None = None
         self.ticks = 0
+        """The node's ticks since startup. An idle replica copies the count when it next has work.
+        """
         self._overlay = overlay
         self._cache = RowCache(config.row_cache_bytes)
         self._boot = recovered.boot
@@ -234,6 +236,7 @@ class ReplicaRegistry:
     def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
         """Return whether this node has removed `replica` of `group`, or has had a higher id."""
         present = self.by_group.get(group)
+        # The ids below that of the present replica can never be used on this node again.
         known = self.retired.get(group, 0) if present is None else present.replica - 1
         return replica <= known
 

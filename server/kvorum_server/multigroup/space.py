@@ -38,10 +38,16 @@ QUOTA_EXCEEDED = "storage quota exceeded"
 
 GARBAGE_BYTES_MIN = 8 * MIB
 GARBAGE_DIVISOR = 4
-"""The files are rewritten if this part of them is garbage, which bounds the cost per freed byte."""
+"""The files are rewritten if one in this many bytes is garbage, which bounds the cost per freed
+byte.
+"""
 
 UNDO_VOLUME_PERCENT = 5
 UNDO_QUOTA_PERCENT = 10
+"""The *undo budget* is the size of the history that a node keeps for undo. It is limited to these
+shares of the volume and of the quota.
+"""
+
 UNDO_END_PERCENT = 80
 """The use of the quota at which the undo budget reaches 0, well before writes are rejected."""
 
@@ -49,7 +55,9 @@ SHARE_MS = 250
 """The minimum interval between two divisions of the undo budget."""
 
 SHORTAGE_MS = 10_000
-"""How long space must stay short before that discards history, which cannot be brought back."""
+"""How long space must stay short before the undo budget shrinks. The delay exists because discarded
+history cannot be brought back.
+"""
 
 
 class DiskSpace:
@@ -73,10 +81,12 @@ class DiskSpace:
         """An estimate of the deleted history and replicas that the engine's files still hold."""
         self._is_clean = True
         self._last_group: GroupId = 0
+        """The group that ``clean`` visited last, so that the groups take turns."""
         self._next_flush_at = self._next_share_at = 0
         self._spare_readings: deque[tuple[int, int]] = deque()
         """The times and the spare bytes of the last ``SHORTAGE_MS``."""
         self._full_since: dict[GroupId, int] = {}
+        """The time since which full disks have blocked the writes of each group."""
 
     @property
     def is_over_quota(self) -> bool:
@@ -91,6 +101,7 @@ class DiskSpace:
         # Retained segments use at most half of the space that would be spare without them.
         retention_bytes = min(self._config.log_retention_bytes, max(0, free_bytes - resume))
         self.status = SpaceStatus(
+            # A disk without any free space is full even if the reserve is 0.
             is_full=free_bytes < max(1, resume if self.status.is_full else reserve),
             free_bytes=free_bytes,
             resume_bytes=resume,
@@ -154,7 +165,8 @@ class DiskSpace:
         return None
 
     def maintain(self) -> bool:
-        """Clean, pace deletes and check the logs, after the replicas' ticks.
+        """Delete a batch of compacted history, limit the deletes on a full disk, and request a
+        checkpoint if a log needs one. Call this after the replicas' ticks.
 
         Return whether compacted history remains.
         """
@@ -190,7 +202,9 @@ class DiskSpace:
         return False
 
     def count_written(self, size_bytes: int) -> None:
-        """Discount new data, because it makes RocksDB compact about as much old data."""
+        """Lower the estimate of garbage, because new data makes RocksDB compact about as much old
+        data.
+        """
         self.garbage_bytes = max(0, self.garbage_bytes - size_bytes)
 
     def has_much_garbage(self) -> bool:

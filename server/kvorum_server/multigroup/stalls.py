@@ -14,6 +14,7 @@ STALLED_PERCENT: Final = 30
 
 PROBATION_TIMEOUTS: Final = 4
 PROBATION_TIMEOUTS_MAX: Final = 300
+"""The shortest and the longest ``Probation``, in election timeouts."""
 
 
 @dataclass(slots=True)
@@ -33,14 +34,17 @@ class RecentStalls:
         self._is_stalled = False
 
     def effective_ticks(self, now: int, sync_ticks: int) -> int:
-        """Record the duration of the latest sync, and return the one that describes the disk.
+        """Record `sync_ticks`, the duration of the latest sync, and return the duration by which to
+        rate the disk.
 
-        A few fast syncs between frequent stalls do not make a disk fit to lead.
+        A few fast syncs between frequent stalls do not make a disk fit to lead, so the result is
+        then at least that of the mildest stall.
         """
         stalls = self._stalls
         was_stalled = self._is_stalled
         self._is_stalled = sync_ticks >= self._slow_ticks
-        if self._is_stalled and not (was_stalled and stalls):
+        continues_stall = was_stalled and bool(stalls)
+        if self._is_stalled and not continues_stall:
             stalls.append(_Stall(now - sync_ticks, now, sync_ticks))
         elif self._is_stalled:
             stalls[-1].end = now
@@ -75,12 +79,12 @@ class Probation:
             self._slow_since = now if slow_since is None else slow_since
             return
         self._slow_since = None
-        # A shorter period is far from costing a leadership, which takes a whole timeout.
+        # Ignore a short slow period. A leader is replaced only after a whole election timeout.
         if slow_since is None or now - slow_since < self._timeout // 2:
             return
         longest = PROBATION_TIMEOUTS_MAX * self._timeout
         if self._recovered_at is None or slow_since - self._recovered_at > 2 * longest:
-            self._length = 0
+            self._length = 0  # the first slow period, or the first after a long healthy time
         else:
             self._length = min(longest, max(2 * self._length, PROBATION_TIMEOUTS * self._timeout))
         self._recovered_at = now

@@ -76,6 +76,7 @@ class TickSkipper:
         intervals = [replica.consensus.heartbeat_interval for replica in replicas]
         interval = min(filter(None, intervals), default=0)
         if interval:
+            # Heartbeats are sent at the multiples of the interval. Skip the ticks before the next.
             ticks = interval - 1 - now % interval
         else:
             # This node leads no group, so an incoming heartbeat normally ends its sleep early. The

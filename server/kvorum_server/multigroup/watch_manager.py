@@ -44,6 +44,7 @@ class ConnectionWatches:
     """The watches of one connection."""
 
     watches: dict[int, tuple[GroupId, GroupWatch]] = field(default_factory=dict)
+    """The group and the state of each watch, by watch id."""
     is_paused: bool = False
     newest: int = 0
     """The id of the most recently requested watch."""
@@ -141,6 +142,7 @@ class WatchManager:
             return _error(INVALID_REQUEST, "the key of the watch is empty; give a key or a range")
         if range_end not in (b"", KEY_SPACE_END) and range_end <= key:
             return _error(INVALID_REQUEST, "range_end must be greater than key")
+        # `range_end` may have one more byte, so that a range can end just after the longest key.
         if max(len(key), len(range_end) - 1) > key_max:
             return _error(
                 LIMIT_EXCEEDED,
@@ -186,7 +188,7 @@ class WatchManager:
             watches = self._groups[created.group] = GroupWatches()
             if changes is not None:
                 changes.listen()
-        position = (created.from_revision, 0)
+        position = (created.from_revision, 0)  # the first event of that revision
         began_at = (0, 0)
         if not created.from_revision and changes is not None:
             position = began_at = changes.next_position
@@ -326,7 +328,7 @@ class WatchManager:
         if replica.is_slow_follower:
             return True
         if group not in self._fresh_at:
-            # Without a leader, other replicas may be no better, so watches get a full period.
+            # Without a leader, other replicas may be no better, so start measuring from now.
             consensus = replica.consensus
             is_known = consensus.has_leader_contact and consensus.fresh_at != 0
             self._fresh_at[group] = consensus.fresh_at if is_known else now
@@ -337,6 +339,7 @@ class WatchManager:
         if replica.is_current(lag_ms_max):
             self._fresh_at[group] = now
             return False
+        # `watch_lag_ms_max` is normally half of `watch_silence_ms_max`.
         return elapsed > 2 * lag_ms_max
 
     def _advance(
@@ -357,7 +360,7 @@ class WatchManager:
             outbox.watched(watch.connection).events.append((watch.number, events))
             if self._watchers[watch.connection].reports_progress:
                 self._due_progress[watch.connection, group] = True
-        changes.listen()
+        changes.listen()  # empties the buffer of recent events, which have been delivered
         if changes.visible_revision > oldest:
             # The last events of an idle watch may now be compacted. Send progress, so that its
             # client does not request them again when it resumes on another node.
@@ -408,6 +411,7 @@ class WatchManager:
                 self._due_progress[connection, group] = False
             else:
                 continue
+            # `position` is that of the next event, so only the revision before it is complete.
             outbox.watched(connection).progress[group] = position[0] - 1, newest
 
     def check_invariants(self) -> None:
