@@ -21,7 +21,9 @@ WAITING_MAX = 32 << 20
 """The capacity of the write queue, in characters."""
 
 TEXT_BYTES_MAX, ITEMS_MAX = 512, 10
-"""The limits on each string, as JSON, and each list in the line of a rejected request."""
+"""In the line of a rejected request: the size of each string as JSON, and the length of each
+list.
+"""
 
 
 class AuditLog:
@@ -35,6 +37,7 @@ class AuditLog:
         self._changed = threading.Condition()
         self._lines: list[str] = []
         self._waiting = 0
+        """The characters in ``_lines``."""
         self._is_closed = False
         self.lost = 0
         """Lines dropped since startup because the queue was full or a write failed."""
@@ -134,6 +137,7 @@ class AuditLog:
         return self._file
 
     def _open_file(self) -> IO[str]:
+        # Duplicate standard output, so that closing the file leaves it open.
         target = os.dup(1) if self._path == STANDARD_STREAM else self._path
         return open(target, "a", encoding="utf-8", errors="backslashreplace", opener=private_opener)
 
@@ -150,6 +154,7 @@ def _clipped(value: object) -> object:
     if not isinstance(value, str):
         return value
     text = value[:TEXT_BYTES_MAX]
+    # JSON escapes can make a string several times longer.
     while len(json.dumps(text)) > TEXT_BYTES_MAX:
         text = text[: len(text) * 3 // 4]
     return value if text == value else text + "..."

@@ -27,7 +27,7 @@ class Certificates:
         self._tls = tls
         self._parsed = (b"", b"")
         self._validity = Validity()
-        self.validity()
+        self.validity()  # provides a previous result in case the CA file becomes unreadable
 
     def validity(self) -> Validity:
         """Return the current periods, or the previous result while the CA file is unreadable."""
@@ -51,6 +51,7 @@ def _parse(chain: bytes, ca: bytes) -> Validity:
         certificate.subject: certificate for certificate in x509.load_pem_x509_certificates(ca)
     }
     periods = []
+    # Follow the chain of issuers. `pop` ends the loop at a self-signed certificate.
     signer = by_subject.pop(own.issuer, None)
     while signer is not None:
         periods.append(

@@ -13,10 +13,12 @@ from collections.abc import Callable
 from weakref import WeakSet
 
 UNFREED_MIN = 32
-"""The fewest unfreed objects that start a collection. A connection counts as at most two."""
+"""The fewest objects of closed connections that start a collection. A connection has at most
+two.
+"""
 
 SECONDS_PER_UNFREED = 0.000125
-"""The CPU time that a collection may use for each; far less than that of a TLS handshake."""
+"""The CPU time that a collection may use per such object; far less than that of a TLS handshake."""
 
 
 class CycleCollector:

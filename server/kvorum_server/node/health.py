@@ -163,7 +163,8 @@ class Health:
         replicas = self._manager.replicas
         if not self._has_served:
             return self._placed_groups() | replicas.keys()
-        # Rebalancing can move partitions to all nodes concurrently. They must stay ready meanwhile.
+        # Rebalancing can move partitions to all nodes concurrently, which must not make them all
+        # unready. A node that has served therefore needs only the groups in which it votes.
         return {group for group, replica in replicas.items() if replica.consensus.is_voter()}
 
     def _placed_groups(self) -> set[GroupId]:

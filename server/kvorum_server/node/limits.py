@@ -5,7 +5,7 @@ combinations cannot work:
 
 - A message larger than a frame is never delivered.
 - A log smaller than one entry is always full.
-- A client whose response exceeds its outbox is always disconnected.
+- A client whose response exceeds its queue of unsent replies is always disconnected.
 - A number too large for its field stops the node that writes it.
 
 The node replaces such a value with the nearest one that works and logs a warning. It still starts,
@@ -88,6 +88,7 @@ FORMAT_BOUNDS = (
         lambda config, _: UINT32_MAX // min(config.election_ticks_min, TIMEOUT_TICKS_ASSUMED),
         _IN_STATUS,
     ),
+    # `election_ticks_min` must stay above twice this value.
     Bound("heartbeat_ticks", lambda config, _: (UINT32_MAX // config.tick_ms - 1) // 2, _IN_STATUS),
     Bound("election_ticks_min", lambda config, _: UINT32_MAX // config.tick_ms, _IN_STATUS),
 )

@@ -50,6 +50,7 @@ class LocalMember:
         self._recovered_end = recovered_end
         self._random_bits = random_bits
         self._process = random_bits(64)
+        """A random id of this process, which is sent in the peer handshake."""
         self._has_made_bootstrap = False
         self.joins = parse_addresses(config.join)
         """Addresses of members of the running cluster that this node should join."""

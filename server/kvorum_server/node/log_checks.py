@@ -1,7 +1,8 @@
 """Checks the write-ahead log in the background, and replaces corrupt segments from memory.
 
-The log is replayed only at startup, where a single bad bit costs the node its identity. A running
-node still has every entry that counts, so it can append them again and delete the segment.
+The log is replayed only at startup. If a single bit is corrupt then, the node must rejoin the
+cluster with a new identity. A running node still has all live entries in memory, so it can append
+them again and delete the corrupt segment.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -53,7 +54,9 @@ class LogChecks:
             self._check_before(self._wal.durable_end.segment + 1)
 
     def _check_before(self, number: int) -> None:
-        """Check the segments below `number`. The newest is first, because its repair covers all."""
+        """Check the segments below `number`, newest first, because replacing a segment also
+        replaces all older ones.
+        """
 
         def begin() -> None:
             check = self._wal.begin_check(number - 1)

@@ -1,6 +1,6 @@
 """Appends to the write-ahead log immediately and syncs it in the background (group commit).
 
-At most one sync is in flight. Writes that arrive meanwhile share the next sync, so a slow disk
+At most one sync is in flight. Writes that arrive during a sync share the next sync, so a slow disk
 causes larger syncs, not more of them. When a sync completes, everything appended before it started
 is durable.
 
@@ -46,6 +46,7 @@ class LogWriter:
         self._was_busy = self._has_claimed = False
         self._busy_at = 0.0
         self._probe_at: float | None = None
+        """When to sync the idle log, or None if the next tick must schedule that."""
         self._running_ticks = self._last_ticks = 0
         self._between_syncs: list[Callable[[], None]] = []
         self._when_current: Callable[[], bool] | None = None
@@ -68,7 +69,7 @@ class LogWriter:
             action()
 
     def when_current(self, action: Callable[[], bool]) -> None:
-        """Run `action` whenever the log has all queued writes, until it returns True.
+        """Run `action` each time that all queued writes have been appended, until it returns True.
 
         `action` may append to the log.
         """
@@ -79,7 +80,9 @@ class LogWriter:
             self._when_current = None
 
     def tick(self, now: float) -> None:
-        """Retry the appends that found the disk full, or write a claim or probe if idle."""
+        """Retry the appends that found the disk full, or sync to delete or preallocate segments. If
+        the log is idle, write a claim or test the disk (see ``PROBE_SECONDS``).
+        """
         if self._was_busy:
             self._was_busy = False
             self._busy_at = now
@@ -89,11 +92,11 @@ class LogWriter:
         if self._probe_at is None:
             self._probe_at = now + PROBE_SECONDS
         if self._wal.retained.unneeded():
-            self._sync(None)  # first, because a waiting write may need the space
+            self._sync(None)  # deletes segments, whose space a waiting write may need
         elif self._writes:
             self._write()
         elif not self._wal.reserve_ok:
-            self._sync(None)
+            self._sync(None)  # retries the preallocation
         else:
             self._run_when_current()
             if now - self._busy_at >= self._claim_idle_seconds:
@@ -144,6 +147,7 @@ class LogWriter:
         self._wal.append([record for write in oldest for record in write.records])
 
     def _sync(self, newest: int | None) -> None:
+        """Start a sync. `newest` is the last write that it makes durable, if there is one."""
         self._is_syncing = True
         self._begin_sync(lambda: self._synced(newest))
 

@@ -101,13 +101,15 @@ class Node:
         self._stopped: asyncio.Future[int]
         self._handover: asyncio.Task[None] | None = None
         self._alarm: asyncio.TimerHandle | None = None
+        """The timer of the next tick."""
         self._health_at = self._machine_checked_at = 0.0
         self._revoked: object = None
 
     # --- Startup ---
 
     async def run(self) -> int:
-        """Serve until SIGTERM or SIGINT and return 0. Return 1 after an unexpected exception.
+        """Serve until SIGTERM, SIGINT or the removal of this node, and return 0. Return 1 after an
+        unexpected exception.
 
         Raise ConfigError or StorageError, with a one-line message, if the node cannot start or
         continue.
@@ -127,7 +129,7 @@ class Node:
             )
             if manager.bootstrap is None and self.config.discovery_srv:
                 found = await find_cluster(self.config, self._log, self._dialler)
-                if found is None:
+                if found is None:  # a signal has ended the search
                     return 0
                 member.follow(found.initial_cluster, found.members)
             is_lost = must_join(self.config.data, opened.recovered)
@@ -501,6 +503,7 @@ class Node:
     def _turn(self, due_at: float) -> None:
         begun_at = boot_time()
         effects = self.core.turn(begun_at, begun_at - due_at, time.time_ns() // 1000)
+        # The generator performs the effects. It yields only so that the simulator can crash.
         for _ in self.core.perform_effects(effects):
             pass
         ended_at = boot_time()
@@ -544,8 +547,10 @@ class Node:
         self.gateway.check_sweeps(now)
 
     def _current_checks(self) -> tuple[Check, ...]:
-        """Return the readiness checks. The periodic result lags behind a node that starts."""
-        if self._health_at:
+        """Run and return the readiness checks. The last periodic result may be outdated, especially
+        while the node starts.
+        """
+        if self._health_at:  # 0 until the node has started to serve
             self._check_health()
         return self._health.checks()
 

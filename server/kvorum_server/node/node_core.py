@@ -52,7 +52,9 @@ SECOND_TICKS = 40
 """The interval of infrequent checks: one second at the default ``tick_ms``."""
 
 SHORTAGE_TICKS = 4
-"""The interval of disk checks below ``SHORTAGE_BYTES``, which writes could use up in a second."""
+"""The interval of disk checks while less than ``SHORTAGE_BYTES`` is usable, because writes could
+use that up in a second.
+"""
 
 SHORTAGE_BYTES = 512 * MIB
 
@@ -164,9 +166,11 @@ class NodeCore:
         self.free_bytes = 0
         """Free disk space at the last check."""
         self._usable_bytes = self._volume_bytes = 0
+        """The free space that the engine's compactions do not need, and the size of the volume."""
         self._flush: int | None = None
         """The id of the engine flush that is waiting for disk space."""
         self._reclaims: dict[int, Callable[[str], None]] = {}
+        """The callback of each unfinished ``ReclaimRequested``, by its number."""
         self._hello = HelloCache(manager, config.name, config.request_bytes_max)
         self.log_writer = LogWriter(
             wal=wal,
@@ -192,7 +196,7 @@ class NodeCore:
         self.watches = WatchStreams(clients)
         self.tick_clock = TickClock(
             tick_seconds=config.tick_ms / 1000,
-            stall_seconds=config.election_timeout_ms / 2000,
+            stall_seconds=config.election_timeout_ms / 2000,  # half of the timeout
             now=0.0,
         )
 
@@ -204,7 +208,8 @@ class NodeCore:
         self.absences = Absences(now)
         self.tick_clock.next_at = now
         self._wake_when_due()
-        if self.manager.bootstrap is None and not self.member.joins and not self.member.contacts(0):
+        creates_cluster = self.manager.bootstrap is None and not self.member.joins
+        if creates_cluster and not self.member.contacts(connected=0):
             alone = self.member.create_bootstrap({})
             assert alone is not None
             self.post(Bootstrapped(alone))
@@ -229,9 +234,12 @@ class NodeCore:
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Queue an input for the next :meth:`turn`, and schedule that."""
+        """Queue an input for the next :meth:`turn`, and schedule that turn if the input needs
+        one.
+        """
         self._inbox.append(event)
-        # Such a report only has to precede later events. A turn per forwarded write is expensive.
+        # A commit index that no read waits for only has to precede later events. It needs no turn
+        # of its own, which would be expensive for each forwarded write.
         if not isinstance(event, CommitReported) or event.is_awaited:
             self._turn_soon()
 
@@ -330,6 +338,7 @@ class NodeCore:
             or not self.log_writer.is_quiet
         ):
             return 0
+        # The distance to the next multiple of SECOND_TICKS.
         ticks_until_checks = -self._ticks % SECOND_TICKS
         return min(self.manager.skippable_ticks, ticks_until_checks)
 
@@ -355,6 +364,7 @@ class NodeCore:
         self._run_periodic_checks(now)
         if counts:
             tick = Ticked(
+                # A log that cannot preallocate its segments counts as a full disk.
                 free_bytes=self._usable_bytes if self.log_writer.has_reserve else 0,
                 engine_is_behind=self.sessions.engine_is_behind,
                 volume_bytes=self._volume_bytes,
@@ -387,7 +397,8 @@ class NodeCore:
         )
         self.log_writer.tick(now)
         self._flush_if_it_fits()
-        if (self._hello_is_stale or self._is_due(HELLO_TICKS)) and self._hello.refresh():
+        is_hello_due = self._hello_is_stale or self._is_due(HELLO_TICKS)
+        if is_hello_due and self._hello.refresh():
             self.peers.refresh()
             self.sessions.announce()
         self._hello_is_stale = False

@@ -134,7 +134,7 @@ def _open_with_reserve(
 
 
 def _new_identity() -> int:
-    return secrets.randbits(64) or 1
+    return secrets.randbits(64) or 1  # 0 means "no node"
 
 
 def open_state(
@@ -156,7 +156,8 @@ def open_state(
         damage = error
     state = config.data / STATE_DIRECTORY
     group = irreplaceable(recovered.replicas)
-    # If errors recur although the check passes, new files from the peers are the better remedy.
+    # UNCONFIRMED_FILE shows that an earlier error was dismissed because the state proved intact. If
+    # errors recur, new files from the peers are the better remedy.
     is_recurring = group is None and (state / UNCONFIRMED_FILE).exists()
     try:
         if not is_recurring and _is_intact(config.data, recovered, damage):
@@ -206,7 +207,7 @@ def _is_intact(data: Path, recovered: Recovered, damage: StorageError) -> bool:
 def record_corruption(config: Config, error: StorageError) -> None:
     """If `error` means that the state is corrupt, write the marker for the next start."""
     if is_state_damage(error):
-        # If the note cannot be written either, the original error is the one to report.
+        # If the marker cannot be written either, the original error is the one to report.
         with contextlib.suppress(OSError):
             mark_state_corrupt(config.data, error)
 

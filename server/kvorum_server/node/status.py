@@ -100,7 +100,9 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
 
 
 def add_archives(status: StatusResponse, manager: "ReplicaManager") -> None:
-    """Add the state of each continuous backup at ``status.wall_time``."""
+    """Add the state of each continuous backup at ``status.wall_time``, and the lag of the one that
+    is furthest behind relative to its interval.
+    """
     catalog = manager.directory.catalog
     if catalog is None or not catalog.archives.by_location:
         return
@@ -128,8 +130,10 @@ def _add_limits(status: StatusResponse, node: "Node") -> None:
 
 
 def cluster_usage(manager: "ReplicaManager") -> list[LimitUsage]:
-    """Return each cluster limit for the fullest partition that this node leads, or else for the
-    catalog. During a raise, a partition that still has the old value takes precedence.
+    """Return each cluster limit and its use in the fullest partition that this node leads. During a
+    raise, a partition that still has the old value takes precedence.
+
+    If the node leads no partition, return the catalog's limits without their use.
     """
     catalog = manager.directory.catalog
     led = [
@@ -368,4 +372,4 @@ def resident_bytes() -> int:
             return int(statm.read().split()[1]) * PAGE_BYTES
     except OSError:
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return peak if sys.platform == "darwin" else peak * 1024
+        return peak if sys.platform == "darwin" else peak * 1024  # only macOS reports bytes

@@ -56,11 +56,13 @@ class TickClock:
         return self.next_at + self._skipping * self._tick_seconds
 
     def take_skipped(self, now: float) -> int:
-        """Return how many ticks the idle node has slept through since the last call."""
+        """Return how many ticks the idle node has slept through since the last call. Return 0 after
+        a stall, because those ticks must not count.
+        """
         late = now - self.next_at
         if not self._skipping or late < 0 or now - self.wakes_at >= self._stall_seconds:
             return 0
-        passed = min(self._skipping, int(late / self._tick_seconds) + 1)
+        passed = min(self._skipping, int(late / self._tick_seconds) + 1)  # includes `next_at`
         self._skipping -= passed
         self.next_at += passed * self._tick_seconds
         return passed

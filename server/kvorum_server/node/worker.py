@@ -16,6 +16,8 @@ from functools import partial
 
 READ_THREADS = 8
 THREAD_KEYS_MIN = 16
+"""A read is split among threads only into parts of at least this many keys."""
+
 SLICE_SECONDS = 0.005
 
 
