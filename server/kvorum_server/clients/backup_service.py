@@ -100,7 +100,7 @@ class BackupService:
             self._streams -= 1
 
     async def _stream(self, parsed: BackupRequest, context: ServicerContext) -> None:
-        if parsed.confirmation:
+        if parsed.confirmation:  # a second call, which reports that the client has saved the backup
             header = self._header()
             if header is not None and 0 < parsed.group <= header.partitions:
                 self._complete(parsed.group)

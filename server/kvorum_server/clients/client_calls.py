@@ -49,6 +49,7 @@ class ClientCalls:
         await self._serve(self._watches.open(context.caller), context)
 
     async def _serve(self, stream: ClientStream[Any], context: ServicerContext) -> None:
+        # `drive` serves the stream until it ends, and returns the errors that ended it.
         for error in await drive(stream, context, lambda _: stream.end()):
             if isinstance(error, BadFrame | TooManyStreams):
                 await self._reject(error, context)

@@ -29,19 +29,27 @@ FRAME_BYTES_MAX = 1024 * 1024
 FRAME_LIST_MAX = 1 << 14
 """The entries in one list of a frame: batches, the requests of a batch, or watches."""
 FRAME_REQUESTS_MAX = 1 << 17
-"""More than fit in the 1 MiB at which the client library closes a frame."""
+"""The requests in one frame. The client library stays below this, because it starts a new frame at
+1 MiB.
+"""
 
 CONGESTION_DIVISOR = 4
-"""A client is congested when its outbox exceeds its limit divided by this number."""
+"""A client is congested when its *outbox*, the queue of unsent replies, exceeds its limit divided
+by this number.
+"""
 
 CALLERS_KEPT = 1000
-"""The closed streams whose callers are kept, for the audit records of their last requests."""
+"""The number of closed streams whose callers are kept, for the audit records of their last
+requests.
+"""
 
 NEVER = 1 << 64
 """The next expiry while no stream has a token."""
 
 NO_VERSION = -1
-"""The table version of a client that has no table. 0 is that of a node without a cluster."""
+"""The version of the partition table for a client that has none yet. It is not 0, because a node
+without a cluster reports 0.
+"""
 
 
 class BadFrame(ValueError):
@@ -67,7 +75,9 @@ class ClientStreams:
         self._checked_version = access.version
         self.config = config
         self.streams_max = config.client_calls_max
-        """A real node replaces this with a value that depends on its file descriptors."""
+        """The limit on streams. Outside the simulator, the node replaces it with a value that
+        depends on its file descriptors.
+        """
         self.post = post
         self.hello = hello
         self.replies = ReplyBudget(
@@ -82,6 +92,7 @@ class ClientStreams:
         self._callers: dict[int, RemoteCaller] = {}
         self._disconnected: deque[int] = deque()
         self._expiries: dict[int, tuple[int, Callable[[], None]]] = {}
+        """The log time at which each stream's token expires, and the callback for that time."""
         self._next_expiry = NEVER
 
     def __len__(self) -> int:
@@ -110,7 +121,7 @@ class ClientStreams:
         self._next_expiry = min(self._next_expiry, log_time)
 
     def expire_tokens(self) -> None:
-        """End the client streams whose login token has expired. Called periodically."""
+        """Recheck the streams whose login token is due to expire. Called periodically."""
         now = self.access.log_time
         if now < self._next_expiry:
             return
@@ -232,17 +243,19 @@ class ClientStream(QueuedStream[Item]):
             return
         if self.identity is not None:
             self._check_token()
-        rejection = self._streams.access.check_capability(self.identity, None)
+        rejection = self._streams.access.check_capability(self.identity, capability=None)
         if rejection is None or rejection.code != UNAUTHENTICATED or self.auth_error is not None:
             return
         if self.identity is None:
-            # The client may have a password that it has not sent, so its certificate is no proof.
+            # The stream predates auth. Do not fall back to the user in its certificate, because the
+            # client may have another user's password that it has not sent yet.
             self._ask_to_reconnect("auth was enabled; connect again")
         else:
             self.auth_error = rejection
             self.close()
 
     def _check_token(self) -> None:
+        """End the stream if its token is invalid. Otherwise check again when the token expires."""
         end = self._streams.access.token_end(self._caller.token)
         if isinstance(end, Error):
             self._ask_to_reconnect(end.message)

@@ -25,6 +25,7 @@ class HelloCache:
         self._name = name
         self._request_bytes_max = request_bytes_max
         self._known: tuple[tuple[int, int], dict[GroupId, ReplicaId | None]] | None = None
+        """The catalog's applied (index, term) and the leaders at the last refresh."""
         self.hello = ServerHello()
         self.refresh()
 
@@ -71,7 +72,7 @@ class HelloCache:
 
     def _partition(self, number: int, partitions: int, addresses: dict[NodeId, str]) -> Partition:
         directory = self._manager.directory
-        group = number + 1
+        group = number + 1  # group 0 is the catalog
         tokens = TokenRange.of_partition(number, partitions)
         return Partition(
             group=group,

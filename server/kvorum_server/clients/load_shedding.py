@@ -68,9 +68,8 @@ class FairShareLimiter:
         self, connection: Connection, requests: int, size_bytes: int, *, urgent: bool = False
     ) -> bool:
         """Count new requests of `connection` as in flight, or return False if they do not fit."""
-        if not self._has_capacity(connection, requests, size_bytes) and not (
-            urgent and self._has_urgent_capacity(requests, size_bytes)
-        ):
+        fits_as_urgent = urgent and self._has_urgent_capacity(requests, size_bytes)
+        if not (fits_as_urgent or self._has_capacity(connection, requests, size_bytes)):
             return False
         usage = self._usage_by_connection.get(connection)
         if usage is None:
@@ -103,7 +102,9 @@ class FairShareLimiter:
         )
 
     def release(self, connection: Connection, requests: int) -> None:
-        """Count `requests` requests of `connection` as answered, unless it was forgotten."""
+        """Count `requests` requests of `connection` as answered. Do nothing after
+        :meth:`forget`.
+        """
         usage = self._usage_by_connection.get(connection)
         if usage is None:
             return

@@ -35,13 +35,14 @@ from kvorum_server.transport.status import Status
 UNCONFIRMED_TOKEN_SECONDS = 60
 """The lifetime that a node without a leader reports, so that the client replaces the token soon."""
 CLOCK_WAIT_SECONDS = 0.5
-"""How long a login waits for a node that has just returned to learn the cluster's time."""
+"""How long a login waits for a node that was isolated to learn the catalog's log time."""
 POLL_SECONDS = 0.05
 WAITING_MAX = 256
 """The maximum number of different passwords that wait for a check. Further logins must retry."""
 PENDING_MAX = 10_000
 """The same limit for the pairs of a password and a client address."""
 REMEMBERED_MAX = 10_000
+"""The number of results in the cache of password checks."""
 
 Attempt: TypeAlias = tuple[str, bytes, bytes]
 """The key in the cache of password checks: (user name, stored password hash, keyed digest of the
@@ -71,6 +72,7 @@ class Logins:
         self._attempts = Attempts()
         self._checking = asyncio.Lock()
         self._pending: dict[tuple[str, Attempt], asyncio.Task[bool]] = {}
+        """The unfinished checks by (source, attempt). ``_waiting`` counts them by attempt."""
         self._waiting: Counter[Attempt] = Counter()
         self._latest: dict[str, asyncio.Task[bool]] = {}
         """The newest unfinished check of each source: an IP address or an IPv6 network."""
@@ -78,6 +80,7 @@ class Logins:
         self._known: OrderedDict[Attempt, bool] = OrderedDict()
         """Whether the password of each checked attempt was correct, oldest first."""
         self._dummy_hash: PasswordHash | None = None
+        """The hash against which the password of an unknown user is checked."""
 
     @property
     def token_seconds(self) -> int:
@@ -131,7 +134,7 @@ class Logins:
         error = (
             identity
             if isinstance(identity, Error)
-            else self._access.check_capability(identity, None)
+            else self._access.check_capability(identity, capability=None)
         )
         if error is not None:
             raise LoginRejected(status_of(error), error.message)
@@ -151,28 +154,35 @@ class Logins:
             identity = await self._verify(parsed.login.user, parsed.login.password, caller.host)
             return identity.name, "password"
         name = caller.names.user
-        # A token takes precedence over the certificate, and none survives enabling auth.
-        is_verified = name and (not caller.token or claimed_user(caller.token) == name)
-        return (name, "certificate") if is_verified else ("", "")
+        # A token takes precedence over the certificate, and no token survives enabling auth.
+        uses_certificate = not caller.token or claimed_user(caller.token) == name
+        return (name, "certificate") if name and uses_certificate else ("", "")
 
     async def token(
         self, name: str, password: str, caller: RemoteCaller, *, is_renewable: bool = False
     ) -> str:
-        """Check a password and return a token for all nodes, or raise LoginRejected."""
+        """Check a password and return a token for all nodes, or raise LoginRejected.
+
+        `is_renewable` is for etcd's clients, whose tokens are extended when they are used.
+        """
         access = self._access
         if access.is_enforced and not access.is_confirmed:
             # After an absence, this node's log time is old, so its tokens may have expired already.
-            # etcd's Go client gives up its watches if a login fails, so outlast a failover.
+            # etcd's Go client gives up its watches if a login fails, so it waits longer than a
+            # failover takes.
             seconds = 3 * access.fresh_ms / 1000 if is_renewable else CLOCK_WAIT_SECONDS
             await self._confirm(access.next_tick_at - access.fresh_ms, seconds)
             # Without a quorum, status requests and stale reads still need a token. etcd's clients
             # get none, because many of them never log in again.
-            if not access.is_confirmed and (is_renewable or access.has_leader):
+            needs_confirmation = is_renewable or access.has_leader
+            if needs_confirmation and not access.is_confirmed:
                 raise _unconfirmed()
         return self.issue(await self.check(name, password, caller), is_renewable=is_renewable)
 
     async def _confirm(self, since: int, seconds: float) -> bool:
-        """Return whether, within `seconds`, the accounts have every change made before `since`."""
+        """Wait up to `seconds` until the accounts provably have every change made before `since`.
+        Return whether they do.
+        """
         for _ in range(math.ceil(seconds / POLL_SECONDS)):
             if self._access.is_confirmed_since(since):
                 return True
@@ -236,7 +246,8 @@ class Logins:
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
         """Return the identity of the user `name`, or raise LoginRejected."""
-        # The cache and the pending checks keep these strings. Truncated, they are still invalid.
+        # Limit the memory that the cache and the pending checks use. The extra character keeps a
+        # string that is too long invalid.
         name = name[: NAME_BYTES_MAX + 1]
         password = password[: PASSWORD_BYTES_MAX + 1]
         access = self._access
@@ -325,7 +336,7 @@ class Logins:
         if self._latest.get(source) is task:
             del self._latest[source]
         if not task.cancelled():
-            task.exception()  # the caller may have disconnected
+            task.exception()  # prevents a warning if the caller has disconnected
 
     async def _check_password(self, user: User | None, password: str) -> bool:
         """Check a password. An unknown user takes equally long, so timing does not reveal names."""

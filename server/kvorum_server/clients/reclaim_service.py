@@ -53,6 +53,7 @@ class ReclaimService:
                 await asyncio.wait((work,), timeout=PROGRESS_SECONDS)
                 progress.bytes_now = self._disk_bytes()
                 if work.done():
+                    # Running backups, snapshots and scans keep the replaced files open.
                     held = self._engine.stats().disk_bytes - self._engine.data_size().file_bytes
                     progress.done = True
                     progress.error = work.result()

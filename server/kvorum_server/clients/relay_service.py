@@ -96,6 +96,7 @@ class RelayService:
         )
         number = self._clients.open(caller)
         try:
+            # The relay counts towards the limits on client streams.
             self._clients.greet(number, self._guard.identity(caller))
             async with self._file(context):
                 await self._forward(context, request.address, names, call)
@@ -103,7 +104,8 @@ class RelayService:
             self._rejections.add(Limit.CLIENT_STREAMS)
             await context.abort(Status.RESOURCE_EXHAUSTED, str(error))
         except StreamBroken as broken:
-            # gRPC clients cannot distinguish UNAVAILABLE from the loss of this node.
+            # The default is not UNAVAILABLE, which gRPC clients would mistake for the loss of this
+            # node.
             await context.abort(Status.__members__.get(broken.status, Status.ABORTED), str(broken))
         finally:
             self._clients.close(number)
@@ -126,7 +128,7 @@ class RelayService:
                 asyncio.ensure_future(_copy(context, member)),
             ]
             await wait_for_any(*copies)
-            next(copy for copy in copies if copy.done()).result()
+            next(copy for copy in copies if copy.done()).result()  # raises its error, if any
         finally:
             for copy in copies:
                 copy.cancel()
@@ -140,7 +142,8 @@ class RelayService:
         members = [name for name, _ in self._directory.addresses().values()]
         is_certified = relay.names.node in members
         is_foreign = call.cluster_id != self._clients.hello().cluster_id
-        if is_foreign or (relay.is_encrypted and not is_certified):
+        has_wrong_certificate = relay.is_encrypted and not is_certified
+        if is_foreign or has_wrong_certificate:
             reason = "the relaying node is not a member of this node's cluster"
             await context.abort(Status.FAILED_PRECONDITION, reason)
         # Without TLS any client can claim to be a node, so it cannot vouch for a certificate.
@@ -162,7 +165,8 @@ class RelayService:
         if error := self._guard.authorize(method, caller):
             await context.abort(status_of(error), error.message)
         await context.write(ACCEPTED)
-        # The streams recheck their caller themselves, and are faster without a wrapper.
+        # A stream that a client opens on this node rechecks its caller itself, and is faster
+        # without the wrapper.
         if caller.via or method not in STREAM_METHODS:
             context = _Relayed(context, method, caller, self._guard, self._tls_policy.is_revoked)
         await self.handlers[method](context)
@@ -205,7 +209,7 @@ class _Relayed:
         frame = await self._context.read()
         self._check_certificate()
         if self._method in STREAM_METHODS:
-            return frame
+            return frame  # a stream rechecks its token and user itself
         if error := self._guard.authorize(self._method, self.caller, is_recheck=True):
             await self.abort(status_of(error), error.message)
         return frame

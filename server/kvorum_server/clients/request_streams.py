@@ -33,6 +33,7 @@ from kvorum_server.replica.batching import busy_result
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 RESULT_OVERHEAD_BYTES = 16
+"""An estimate of a frame's bytes per result, in addition to the encoded result."""
 
 
 class RequestStream(ClientStream[Reply]):
@@ -47,7 +48,7 @@ class RequestStream(ClientStream[Reply]):
         self._sessions = sessions
         self._is_half_closed = False
         self.is_cut_off = False
-        """Whether the stream was closed because its outbox overflowed."""
+        """Whether the stream was closed because its unsent replies exceeded their limit."""
         self.requests = 0
         """The number of requests received."""
 
@@ -130,7 +131,9 @@ class RequestStream(ClientStream[Reply]):
 
 
 class RequestStreams:
-    """All request streams of a node. `is_flooded` returns whether its inbox is full."""
+    """All request streams of a node. `is_flooded` returns whether the node's event queue is
+    full.
+    """
 
     def __init__(self, streams: ClientStreams, is_flooded: Callable[[], bool]) -> None:
         config = streams.config
@@ -292,7 +295,9 @@ class RequestStreams:
     ) -> None:
         pause_ms = self._shares.reject(len(ids), len(ids) * mean_bytes)
         results = [busy_result(pause_ms)] * len(ids)
-        stream.answer(Reply(stream.number, group, list(ids), results, 0, 0, 0))
+        stream.answer(
+            Reply(stream.number, group, list(ids), results, term=0, log_time=0, revision=0)
+        )
 
 
 def _in_frames(replies: list[Reply]) -> Iterator[list[Reply]]:

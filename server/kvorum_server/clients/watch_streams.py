@@ -42,6 +42,7 @@ class WatchStream(ClientStream[Watched]):
         super().__init__(streams, caller)
         self._all = all_streams
         self._newest = 0
+        """The highest watch id that the client has used."""
 
     def receive(self, data: bytes) -> None:
         """Post the watch requests in the frame `data`. Raise BadFrame or TooManyStreams."""
@@ -128,7 +129,7 @@ class WatchStreams:
 
     def request_progress(self, number: int, group: int) -> None:
         """Request a progress notification for the watches of the subscriber `number` on `group`."""
-        self._streams.post(WatchesRequested(number, (), (), (group,)))
+        self._streams.post(WatchesRequested(number, progress=(group,)))
 
     def unsubscribe(self, number: int) -> None:
         """End the watches that :meth:`subscribe` created."""
