@@ -1,7 +1,8 @@
-"""The catalog's table of continuous backups: the last report of each archive's follower.
+"""The catalog's table of continuous backups: the last report of each archive's archiver.
 
-A follower has no local state, so it reports damage or a gap only once. The row keeps them until
-they leave the archive's retention, or until ``kvorum backup unfollow`` deletes the row.
+An archiver has no local state, so it reports damage or a gap only once. The row keeps these
+findings until they leave the archive's retention, or until ``kvorum backup unfollow`` deletes the
+row.
 """
 
 import math
@@ -12,7 +13,9 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 ARCHIVES_MAX = 32
-"""A further archive replaces the oldest report, because a rejection would stall its follower."""
+"""The number of reports. A further archive replaces the oldest report, because a rejection would
+stall its archiver.
+"""
 REPORT_BYTES_MAX = 16_384
 UNNAMED = ""
 """The location of every report below level 8, and of the reports of release 0.5."""
@@ -57,7 +60,8 @@ class ArchiveReports:
             for retired in [location] if location else list(self.by_location):
                 self._delete(retired)
             return
-        # An earlier time also replaces the report, because the later one may be from a wrong clock.
+        # A report replaces the stored one even if its time is earlier, because the stored time may
+        # come from a wrong clock.
         report = RecordArchive(
             time_us=command.time_us,
             interval_seconds=command.interval_seconds,
@@ -67,7 +71,7 @@ class ArchiveReports:
         if location:
             if location not in self.by_location and UNNAMED in self.by_location:
                 # That report is probably of the same archive, from before the upgrade. Otherwise
-                # its follower sends it again.
+                # its archiver sends it again.
                 self._delete(UNNAMED)
             _add_findings(report, command, self.by_location.get(location, command))
         if location not in self.by_location and len(self.by_location) >= ARCHIVES_MAX:

@@ -90,7 +90,9 @@ def initial_replicas(config: Config, nodes: int) -> int:
 
 
 def catalog_voters(replicas: int, level: int) -> int:
-    """Return how many catalog voters tolerate as many failures as a partition's `replicas`."""
+    """Return the catalog's number of voters. It tolerates at least as many failures as a partition
+    with `replicas`, except that it has at most five voters below ``REPLICAS_LEVEL``.
+    """
     return VOTERS_MAX if replicas >= VOTERS_MAX and level >= REPLICAS_LEVEL else CATALOG_VOTERS_MAX
 
 

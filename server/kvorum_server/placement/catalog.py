@@ -84,8 +84,8 @@ _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
-"""How often an idle catalog appends an entry while auth is enabled. Token expiry depends on the
-persisted log time.
+"""The interval at which an idle catalog appends an entry while auth is enabled. Token expiry
+depends on the persisted log time.
 """
 
 TOKEN_SWEEP_MS = 60_000
@@ -120,8 +120,9 @@ class CatalogMachine:
         """Load the catalog from its rows, or create it from `bootstrap`. Raise NewerFormat or
         DamagedRows if the rows cannot be read.
 
-        `removal_obstacle` and `auth_obstacle` return why a node cannot be removed, or auth cannot
-        be enabled, or None. They are used only before a command is appended.
+        The callbacks are used only before a command is appended. `removal_obstacle` returns why a
+        node cannot be removed, or None. `auth_obstacle` does the same for enabling auth.
+        `node_using` returns the name of the node that uses a certificate's serial number, or "".
         """
         self._space = space
         self._overlay = overlay
@@ -154,6 +155,7 @@ class CatalogMachine:
         self._restored_versions = {
             user.number: user.password_version for user in bootstrap.users.users
         }
+        """The password version of each user that was restored from a backup."""
         # The flag is not stored, so derive it (see `_change_users`). Setting a key raises the
         # version of the accounts. If a password still has that version, no new key has followed it.
         self._must_replace_key = any(
@@ -268,7 +270,7 @@ class CatalogMachine:
         member = self.roster.named(name)
         is_only_expected = self._level >= EXPECTED_FIRST_LEVEL and name in self.roster.expected
         if member is None or member.leaving_since or is_only_expected:
-            return None
+            return None  # the command starts no removal, so it cannot cost a quorum
         reason = self._removal_obstacle(member.identity)
         return _invalid(f"cannot remove {name}: {reason}") if reason else None
 
@@ -343,6 +345,7 @@ class CatalogMachine:
             )
         kind = submission.WhichOneof("command")
         if kind == "hash_state":
+            # A request for a format that this release does not know is ignored.
             self.hash_due = 0 < submission.hash_state.format <= HASH_FORMAT
             return None
         if kind == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
@@ -351,6 +354,8 @@ class CatalogMachine:
         if kind == "renew_tokens" and self._level >= TOKEN_RENEWAL_LEVEL:
             self._renew_tokens(submission.renew_tokens.renewals)
             return None
+        # The two internal commands get here only below their feature levels. They must then fail as
+        # they do on older releases.
         if kind not in CATALOG_COMMANDS or kind in ("record_backup", "renew_tokens"):
             return Error(
                 code=ErrorCode.MALFORMED,
@@ -384,6 +389,7 @@ class CatalogMachine:
 
     def _record_backup(self, command: RecordBackup) -> None:
         recorded = self.backups.get(command.group, 0.0)
+        # `replaces` corrects a later time that came from a wrong clock.
         is_accepted = command.at > recorded or command.replaces == recorded
         if is_accepted and 0 < command.at < math.inf and command.group in self.roster.placements:
             self.backups[command.group] = command.at
@@ -596,6 +602,7 @@ class CatalogMachine:
         # Tokens expire by log time, so the last entry must be recent: the time resumes from it
         # after a cluster restart, and `kvorum-server token` uses it to compute a token's expiry.
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
+            # Raising the level to its current value changes nothing.
             return [Submission(raise_level=RaiseLevel(level=self._level))]
         return []
 

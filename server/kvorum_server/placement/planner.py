@@ -50,11 +50,11 @@ def ring_nodes(
         is_departing = member.leaving_since or member.draining or identity in lost
         # A member that is briefly absent or has a full disk stays on the ring if it has replicas.
         # It keeps those replicas, so a restart moves no data.
-        if is_departing or (not accepts and identity not in holders):
+        is_unusable = not accepts and identity not in holders
+        if is_departing or is_unusable:
             departing.append(node)
         else:
             staying.append(node)
-    # If too few nodes would remain, all nodes keep their replicas.
     if len(staying) < replicas:
         staying += [
             RingNode(node.identity, node.number, node.zone, node.weight, accepts=False)
@@ -119,7 +119,8 @@ def next_changes(
             moving += 1
         seats = [Seat(identity=identity, voter=True) for identity in target]
         seats += [Seat(identity=identity) for identity in learners]
-        if _members(seats) == _members(placement.seats) or (is_possible and not is_settled):
+        keeps_moving = is_possible and not is_settled
+        if _members(seats) == _members(placement.seats) or keeps_moving:
             continue
         if len(target) < min(len(voters), replicas):
             continue  # no replacement node is available

@@ -31,6 +31,7 @@ A node's load is its number of replicas (or leaders) minus its fair share.
 """
 
 _DIGEST = Struct(">8Q")
+"""One BLAKE2b digest provides eight positions."""
 
 Move = tuple[GroupId, NodeId, NodeId]
 """The transfer of a group's replica or leadership, as (group, source node, target node)."""
@@ -115,7 +116,7 @@ def place(
     from the fullest node to the emptiest, until the two differ by at most one. Preferred leaders
     are balanced in the same way.
 
-    Existing replicas stay where possible. When a node is added, replicas move only to that node.
+    Existing replicas stay where possible. When a node is added, replicas normally move only to it.
 
     A node holds a partition at most once, and a node that does not accept replicas gets no new
     ones. The result is deterministic and independent of input order, so all nodes of a new cluster
@@ -151,6 +152,7 @@ class _Layout:
         self._partitions = partitions
         self._replicas = min(replicas, len(in_order))
         self._zones: dict[str, int] = {}
+        """The number of nodes in each zone."""
         for node in in_order:
             self._zones[node.zone] = self._zones.get(node.zone, 0) + 1
         self._zone_limit = next(
@@ -161,6 +163,7 @@ class _Layout:
         """The fewest replicas of a group per zone with which all its replicas can be placed."""
         self.held: dict[GroupId, list[NodeId]] = {group: [] for group in sorted(present)}
         self._groups: dict[NodeId, set[GroupId]] = {node.identity: set() for node in in_order}
+        """The inverse of ``held``."""
         for group, held in self.held.items():
             for identity in present[group]:
                 if identity in self._nodes and self._fits(group, self._nodes[identity]):
@@ -178,6 +181,7 @@ class _Layout:
 
         for group, held in self.held.items():
             while len(held) > self._replicas:
+                # Among equals, drop the last node, so that the preferred leader stays.
                 dropped = max(reversed(held), key=burden)
                 held.remove(dropped)
                 self._groups[dropped].remove(group)
@@ -274,7 +278,7 @@ class _Layout:
         """Return each node's number of preferred leaders minus its fair share."""
         led = dict.fromkeys(self._nodes, 0)
         for held in self.held.values():
-            for leader in held[:1]:
+            for leader in held[:1]:  # a group may have no node
                 led[leader] += 1
         total = sum(led[node.identity] for node in self._accepting)
         shares = divide_by_weight(

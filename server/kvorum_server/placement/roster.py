@@ -77,7 +77,7 @@ class Roster:
     @property
     def is_spread(self) -> bool:
         """Whether the cluster has several partitions, so that a node may hold only some of them."""
-        return len(self.placements) > 2
+        return len(self.placements) > 2  # one placement is that of the catalog
 
     @property
     def partitions(self) -> list[Placement]:
@@ -96,6 +96,7 @@ class Roster:
         return sum(seat.voter for placement in self.partitions for seat in placement.seats)
 
     def _requested_replicas(self) -> int:
+        """Return the number that ``set_replicas`` has stored, or 0."""
         return max((placement.replicas for placement in self.placements.values()), default=0)
 
     def eligible(self) -> list[MemberInfo]:
@@ -120,6 +121,7 @@ class Roster:
         return member
 
     def _free_number(self) -> int:
+        """Return the lowest ``ring_number`` that no member has."""
         taken = {member.ring_number for member in self.members.values()}
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
@@ -202,6 +204,7 @@ class Roster:
                 f"no node named {command.name} is expected to join; run 'kvorum member add' first"
             )
         old = self.members.get(expected.replaces)
+        # The member to replace is already being removed, so the node joins as an additional one.
         if old is not None and old.leaving_since:
             old = None
         del self.expected[command.name]
@@ -280,7 +283,8 @@ class Roster:
         # A member and its pending replacement can have the same name. From EXPECTED_FIRST_LEVEL on,
         # only the replacement is cancelled, and the member stays. Below that feature level, the
         # member is removed too.
-        if name in self.expected and (self.named(name) is None or level >= EXPECTED_FIRST_LEVEL):
+        only_cancels = self.named(name) is None or level >= EXPECTED_FIRST_LEVEL
+        if name in self.expected and only_cancels:
             del self.expected[name]
             return
         member = self._known(name)
@@ -464,7 +468,7 @@ class Roster:
         if any(seat.identity == member.identity for seat in catalog.seats):
             _unseat(catalog, member.identity, version)
             self.fill_catalog(version)
-            member.leaving_since = version
+            member.leaving_since = version  # `_is_free_of` must wait for a report of this step
         elif self._is_free_of(CATALOG_GROUP, member):
             del self.members[member.identity]
             self.removed[member.identity] = member
@@ -480,7 +484,9 @@ class Roster:
         )
 
     def fill_catalog(self, version: int, voters: int = CATALOG_VOTERS_MAX) -> None:
-        """Promote the catalog's oldest eligible learners until it has `voters` voters."""
+        """Promote the catalog's oldest learners until it has `voters` voters. Skip members that are
+        leaving or that an operator added as learners.
+        """
         catalog = self.placements[CATALOG_GROUP]
         vacancies = voters - sum(1 for seat in catalog.seats if seat.voter)
         for seat in catalog.seats:
