@@ -5,8 +5,8 @@ This module handles options, logging, the event loop and the exit code. The node
 
 An error that an operator can fix, such as an invalid option, a port in use or a corrupt directory,
 is reported as one line on standard error, without a traceback. The exit code is 2 for an invalid
-option, 1 for any other error and 0 for a requested shutdown. The server does not start with
-assertions disabled, because they protect the data.
+option or a rejection by the peers, 1 for any other error and 0 for a requested shutdown. The server
+does not start with assertions disabled, because they protect the data.
 """
 
 import asyncio

@@ -20,13 +20,17 @@ from kvorum_server.storage.rows import DamagedRows, MetaRow
 # The catalog applies the bounds below, so a change to them requires a feature level.
 CLIENT_MESSAGE_BYTES = 7 * MIB - 64 * KIB
 PEER_MESSAGE_BYTES = 15 * MIB - 64 * KIB
+"""The largest payload of one message to a client and to a peer."""
+
 ITEM_BYTES = 64
 """The overhead per item in a response, in addition to its key and value."""
 HOUR_MS = 3_600_000
 STEP_KEYS_MAX = 1000
 """The number of keys that a node can delete in one piece without risking an election."""
 STEP_ITEMS_MAX = 10_000
-"""Likewise, the items in a result that is built in one piece: that of a txn or a list of leases."""
+"""The same limit for the items of a result that is built in one piece, such as that of a txn or a
+list of leases.
+"""
 
 _IN_MEMORY = "every replica keeps them in memory"
 _IN_FRAME = "a page must fit in one response"
@@ -97,12 +101,13 @@ def raise_problem(config: Config, limits: Mapping[str, int]) -> str | None:
                 f"cannot lower {name} from {amount_of(name, current)} to {amount_of(name, value)}, "
                 "because stored data and running clients may depend on it"
             )
+        # A cluster may have been created with a value above the maximum, which stays valid.
         if value > max(current, maximum):
             return (
                 f"cannot raise {name} to {amount_of(name, value)}, because {reason}; use at most "
                 f"{amount_of(name, maximum)}"
             )
-    return _size_problem(config, limits, 0)
+    return _size_problem(config, limits, request_bytes=0)
 
 
 def node_problem(config: Config, limits: Mapping[str, int]) -> str | None:
@@ -148,7 +153,7 @@ def decode_limits(space: int, row: bytes | None) -> StoredLimits:
     try:
         stored = StoredLimits.FromString(row)
     except DecodeError:
-        stored = StoredLimits()
+        stored = StoredLimits()  # fails the check below
     if len(stored.values) != len(CLUSTER_SETTINGS) or not all(stored.values):
         raise DamagedRows(space, "the row with the raised limits is invalid")
     return stored
@@ -162,7 +167,8 @@ def with_stored(config: Config, stored: StoredLimits) -> Config:
 def stored_after(before: StoredLimits, old: Config, new: Config, stamp: int) -> StoredLimits:
     """Return a partition's row after a raise from `old` to `new` at the log time `stamp`.
 
-    A longer time must not revive a session, report a deleted commit as an abort, or renumber the
+    The row records what has already expired under the old limits. Otherwise a longer retention
+    could revive a session, report a commit whose outcome was deleted as an abort, or renumber the
     periods under which request ids are stored.
     """
     periods, elapsed = divmod(stamp - before.request_period_start, old.request_id_retention_ms)

@@ -565,7 +565,9 @@ class Config:
 
     @property
     def client_calls_max(self) -> int:
-        """``client_connections_max`` where memory is the constraint, not file descriptors."""
+        """``client_connections_max``, with the default for calls, which use memory but no file
+        descriptors of their own.
+        """
         return self.client_connections_max or 2048
 
     @property

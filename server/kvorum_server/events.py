@@ -22,9 +22,10 @@ from kvorum_server.types import DiskRead, Envelope, GroupId, LogRead, NodeId, Re
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """The periodic timer has fired. ``free_bytes`` is the last measured free disk space."""
+    """The periodic timer has fired."""
 
     free_bytes: int
+    """The disk space for new data: ``unused_bytes`` minus the reserve for compactions."""
     engine_is_behind: bool = False
     """Whether the engine holds too many unflushed rows in memory."""
     volume_bytes: int = 0
@@ -34,7 +35,7 @@ class Ticked:
     sync_ticks: int = 0
     """See ``LogWriter.sync_ticks``."""
     unused_bytes: int = 0
-    """The free disk space including the part that is reserved for compactions."""
+    """The free space of the file system."""
     flush_is_blocked: bool = False
     """Whether a flush of the engine is waiting for disk space."""
 
@@ -78,7 +79,7 @@ class Proposed:
     ids: tuple[int, ...]
     commands: bytes
     urgent: bool
-    """Whether the commands renew leases, which take priority regardless of load."""
+    """Whether the commands renew leases, which take priority over other requests."""
     identity: Identity | None
     """The requesting user, if auth is enabled."""
 
@@ -136,7 +137,9 @@ class WatchesRequested:
     progress: tuple[GroupId, ...] = ()
     identity: Identity | None = None
     reports_progress: bool = False
-    """Whether a progress notification follows each batch. Only the first event's value counts."""
+    """Whether a progress notification follows each batch of events. The value in a connection's
+    first ``WatchesRequested`` applies to all its watches.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -371,6 +374,7 @@ class Watched:
         received their events up to revision 90; newer watches are not covered.
         """
         self.ended = ended or []
+        """The watch id and the error of each watch that has ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -402,6 +406,7 @@ class Served:
     """The first of the requests, whose key appears in the slow request log."""
     count: int
     refused: int
+    """How many of the ``count`` requests got an error."""
 
     def __init__(
         self,

@@ -83,7 +83,7 @@ def parse_addresses(text: str) -> tuple[str, ...]:
     """
     addresses = tuple(part.strip() for part in text.split(",") if part.strip())
     for address in addresses:
-        split_address(address)
+        split_address(address)  # raises ConfigError if it is invalid
     _reject_duplicates("address", addresses)
     return addresses
 
@@ -147,7 +147,7 @@ def _parse_member(part: str) -> tuple[str, str]:
     if not equals:
         raise ConfigError(f"the entry {part!r} in the node list must be name=host:port")
     check_name(name)
-    split_address(address)
+    split_address(address)  # raises ConfigError if it is invalid
     return name, address
 
 

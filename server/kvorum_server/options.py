@@ -148,7 +148,8 @@ def load(
     file = written.pop("config", None)
     given = {**_from_file(file), **written} if file else written
     values = {name: _convert(name, entry) for name, entry in given.items()}
-    # An explicit limit stays an upper bound, because its purpose may be to erase secrets.
+    # An explicit limit on the history also limits the history for undo, because its purpose may be
+    # to erase secrets.
     if values.get("history_revisions_max"):
         values.setdefault("undo_age_ms", 0)
     elif values.get("history_age_ms"):
@@ -251,7 +252,7 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
     try:
         text = decode_text(path.read_bytes())
         if any(line.partition("=")[0].count(".") > DOTS_MAX for line in text.splitlines()):
-            raise RecursionError
+            raise RecursionError  # reported below, like deep nesting that the parser detects
         values = tomllib.loads(text.replace("\r\n", "\n").replace("\r", "\n"))
     except OSError as error:
         raise ConfigError(f"{file.origin}: cannot read {path}: {error.strerror}") from None
@@ -315,7 +316,7 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
             raise given.invalid(f"the option {name} must be a path and cannot be empty")
         return Path(given.value)
     if not given.value and not _OPTIONS[name].default:
-        return ""
+        return ""  # an option whose default is empty can be reset without passing the checks
     if name in CHOICES and given.value not in CHOICES[name]:
         raise given.invalid(f"the option {name} must be {' or '.join(CHOICES[name])}")
     if name in _TEXT_CHECKS:

@@ -25,7 +25,8 @@ from kvorum_server.types import DiskRead, Entry, GroupId
 HASH_FORMAT = 2
 """Version of the state hash (see ``state_hash.py``). Increment it if the rows or method change.
 
-Format 2 adds the value table, which is empty below feature level 6. One method computes both.
+Format 2 adds the value table. That table is empty below feature level 6, so the same code computes
+formats 1 and 2.
 """
 
 
@@ -34,7 +35,7 @@ CATALOG_COMMANDS = frozenset(
     for field in Submission.DESCRIPTOR.oneofs_by_name["command"].fields
     if 30 <= field.number < 100
 )
-"""The commands that only the catalog accepts."""
+"""The commands that only the catalog accepts. They have the field numbers 30 to 99."""
 
 SEQUENTIAL_DIGITS = 16
 """Number of digits that a sequential put appends to the key."""
@@ -171,8 +172,8 @@ class StateMachine(Protocol):
     def admit(self, submission: Submission) -> Error | None:
         """Return the error with which to reject `submission` before it is appended, or None.
 
-        The result depends only on `submission`, the feature level and the options. The caller
-        checks for unknown protobuf fields, once per batch.
+        Only the leader calls this, so the result may depend on the node's options, peers and disk.
+        The caller checks for unknown protobuf fields, once per batch.
         """
         ...
 

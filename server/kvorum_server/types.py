@@ -1,8 +1,8 @@
 """Values shared by the parts of a node: entries, configurations, messages and envelopes.
 
-All values are immutable. Times are integer milliseconds and sizes are bytes. Names follow the Raft
-paper (Ongaro and Ousterhout, 2014); in Multi-Paxos code, a ballot is a ``term`` and a slot is an
-``index``.
+All values are immutable, except ``LogRead`` and ``DiskRead``. Times are integer milliseconds and
+sizes are bytes. Names follow the Raft paper (Ongaro and Ousterhout, 2014); in Multi-Paxos code, a
+ballot is a ``term`` and a slot is an ``index``.
 
 A *group* is identified by a number (0 is the catalog). A *replica* id is never reused in its group
 and is bound to one node *identity* (64 random bits). A node that loses its disk returns with a new
@@ -107,6 +107,7 @@ class Configuration:
     learners: tuple[ReplicaId, ...]
     members: tuple[Member, ...]
     next_replica: ReplicaId
+    """The id for the next replica that is added."""
     version: int = 0
     """The version of the placement for which this was made. A leader ignores older placements."""
     write_quorum: int = 0
@@ -234,6 +235,7 @@ class PreVoteRequest:
     last_index: int
     last_term: int
     connection_lost: bool = False
+    """Whether the candidate has lost its connection to the leader."""
     commit: int = 0
 
 
@@ -407,6 +409,7 @@ class HeartbeatResponse:
     sent_at: Final[int]
     disk_full: Final[bool]
     watched: Final[bool]
+    """Whether the sender needs each new commit index immediately, for example for watches."""
     rebuilding: Final[bool]
     """Whether the sender has lost its state. Release 0.1.0 does not report this."""
 
@@ -650,7 +653,8 @@ class OperatorLog(Protocol):
 class LogRead:
     """A request for the compacted entries from `first` to at most `last`.
 
-    It returns those that one segment holds, or none if they are unavailable.
+    Once ``is_complete``, ``entries`` has those that one segment holds, or none if they are
+    unavailable.
     """
 
     def __init__(self, group: GroupId, replica: ReplicaId, first: int, last: int) -> None:
