@@ -177,7 +177,10 @@ class Outbox:
         else:
             reply.ids.extend(ids)
             reply.results.extend(results)
+            # The position must cover the latest result too.
             reply.term = term
+            reply.log_time = log_time
+            reply.revision = revision
             reply.commit = commit
 
     def _count_refusals(self, results: list[bytes]) -> None:

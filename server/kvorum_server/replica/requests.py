@@ -121,6 +121,7 @@ class Requests:
     def set_limits(self, config: Config) -> None:
         """Switch to raised limits."""
         self._batcher.set_limits(config)
+        self._urgent.set_limits(config)
         self.reads.set_limits(config)
 
     def _lease_keys(self, lease: int) -> int:

@@ -34,3 +34,12 @@ def test_votes_and_heartbeats_come_first() -> None:
         22: [Envelope(1, 1, 2, message) for message in (vote, heartbeat, late)],
         33: [Envelope(1, 1, 3, late)],
     }
+
+
+def test_merged_reply_has_the_position_of_its_latest_result() -> None:
+    outbox = Outbox()
+    outbox.reply(1, 1, [7], [b""], term=2, log_time=100, revision=5, commit=10)
+    outbox.reply(1, 1, [8], [b""], term=3, log_time=101, revision=6, commit=11)
+    (reply,) = outbox.replies.values()
+    assert reply.ids == [7, 8]
+    assert (reply.term, reply.log_time, reply.revision, reply.commit) == (3, 101, 6, 11)
