@@ -2,12 +2,13 @@
 
     python -m bench [etcd]         etcd's Go client and kube-apiserver, relative to etcd
     python -m bench client         the Python client, relative to etcd with aetcd
-    python -m bench recipes        blocking clients in processes, relative to ZooKeeper with kazoo
+    python -m bench recipes        blocking clients, relative to ZooKeeper, PostgreSQL and Redis
+    python -m bench limits         writes per hit on a moving window, from 32 threads
     python -m bench queues         jobs behind --keys others, in a pipeline, and against --baseline
     python -m bench scaling        the estimated capacity of nine nodes, relative to three
     python -m bench transactions   transactions on 1, 2 and 4 partitions, relative to puts
     python -m bench options        TLS, the gRPC transport, partitions, Multi-Paxos, write quorums
-    python -m bench revisions      client rows, relative to another revision (--baseline DIR)
+    python -m bench revisions      asyncio, blocking and Go clients, relative to --baseline DIR
     python -m bench storage        disk use, bytes written and CPU time of loads and catch-ups
     python -m bench large          latency, memory and restart time with 10 GiB in a partition
     python -m bench availability   recovery from faults with TLS, auth and many clients
@@ -34,10 +35,12 @@ from bench import (
     history,
     large,
     library,
+    moving_window,
     queues,
     ratios,
     recipes,
     report,
+    revisions,
     scaling,
     storage,
     transactions,
@@ -53,12 +56,18 @@ ROWS = {
     "recipes": recipes.ROWS,
     "queues": queues.ROWS,
     "options": library.OPTION_ROWS,
-    "revisions": library.CLIENT_ROWS,
+    "revisions": revisions.ROWS,
     "availability": availability.ROWS,
 }
 """The workloads that ``--rows`` selects from."""
+MEAN_LINES = {
+    "etcd": etcd_api.mean_lines,
+    "recipes": recipes.mean_lines,
+    "revisions": revisions.mean_lines,
+}
 BENCHMARKS = (
     *ROWS,
+    "limits",
     "transactions",
     "storage",
     "large",
@@ -91,7 +100,9 @@ def main(arguments: Sequence[str]) -> None:
 
 
 async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[object]:
-    seconds, rounds, gib = options.seconds, options.rounds, options.gib
+    seconds = options.seconds
+    rounds = options.rounds
+    gib = options.gib
     match options.benchmark:
         case "transactions":
             nodes = ["--partitions", str(transactions.PARTITIONS)]
@@ -99,6 +110,8 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             cases = await transactions.measure(system, seconds, rounds, _log)
             print(*transactions.table(cases), sep="\n")
             return cases
+        case "limits":
+            results = await moving_window.measure(directory, rounds, _log)
         case "large":
             results = await large.measure(directory, gib or 10, seconds, rounds, _log)
         case "archive":
@@ -122,25 +135,24 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
 
 
 async def _compare(options: argparse.Namespace, directory: Path) -> list[ratios.Comparison]:
-    common = directory, options.rows, ratios.Settings(options.rounds, options.seconds, options.keys)
+    settings = ratios.Settings(options.rounds, options.seconds, options.keys)
+    common = (directory, options.rows, settings)
     match options.benchmark:
         case "etcd":
             comparisons = await etcd_api.measure(*common, options.etcd, options.objects, _log)
         case "client":
             comparisons = await library.against_etcd(*common, options.etcd, _log)
         case "recipes":
-            comparisons = await recipes.measure(*common, _log)
+            comparisons = await recipes.measure(*common, options.against, _log)
         case "queues":
             comparisons = await queues.measure(*common, options.baseline, _log)
         case "options":
             comparisons = await library.against_defaults(*common, _log)
         case _:
-            comparisons = await library.against_revision(*common, options.baseline, _log)
+            comparisons = await revisions.measure(*common, options.baseline, _log)
     print(*ratios.table(comparisons), sep="\n")
-    if options.benchmark == "etcd":
-        print(etcd_api.geometric_mean_line(comparisons))
-    elif rows := [one for one in comparisons if one.baseline_name == recipes.BASELINE]:
-        print(f"Geometric mean against {recipes.BASELINE}: {ratios.mean(rows)}")
+    if mean_lines := MEAN_LINES.get(options.benchmark):
+        print(*mean_lines(comparisons), sep="\n")
     return comparisons
 
 
@@ -150,6 +162,15 @@ def _log(text: str) -> None:
 
 def _comma_separated(text: str) -> tuple[str, ...]:
     return tuple(filter(None, text.split(",")))
+
+
+def _systems(text: str) -> tuple[str, ...]:
+    names = tuple(dict.fromkeys(text.lower().split(",")))
+    for name in names:
+        if name not in recipes.BASELINES:
+            choices = ", ".join(recipes.BASELINES)
+            raise argparse.ArgumentTypeError(f"unknown system {name!r}; choose from {choices}")
+    return names
 
 
 def _baseline(text: str) -> Path:
@@ -173,10 +194,17 @@ def _parser() -> argparse.ArgumentParser:
     add("benchmark", nargs="?", choices=BENCHMARKS, default="etcd")
     add("--json", type=Path, metavar="FILE", help="write all measurements to this file")
     add("--directory", type=Path, help="data directory (default: the temporary directory)")
-    add("--seconds", type=float, default=2.0, help="duration of a round (default: 2)")
+    add("--seconds", type=float, default=3.0, help="duration of a round (default: 3)")
     add("--rounds", type=int, default=5, help="rounds per workload (default: 5)")
     add("--rows", type=_comma_separated, help="words of row names, such as put-256,lock")
     add("--etcd", default="etcd", metavar="PROGRAM", help="the etcd server to compare with")
+    add(
+        "--against",
+        type=_systems,
+        default=",".join(recipes.BASELINES),
+        metavar="SYSTEMS",
+        help="for recipes: the systems to compare with (default: %(default)s)",
+    )
     add(
         "--objects",
         type=int,

@@ -10,7 +10,7 @@ import itertools
 import math
 import subprocess
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -73,6 +73,8 @@ ROWS = (
 Store = KvorumSystem | EtcdSystem
 Prepare = Callable[[Row], Awaitable[ratios.Run]]
 """Sets up a workload on one store, and returns a function that measures it once."""
+Start = Callable[[Store, AsyncExitStack], Awaitable[Prepare]]
+"""Starts a load generator for one store."""
 
 
 async def measure(
@@ -92,40 +94,76 @@ async def measure(
         ("kubernetes", missing("kube-apiserver"), partial(_start_kubernetes, directory, objects)),
     )
     comparisons = []
-    for name, reason, start in generators:
-        if not (selected := [row for row in rows if row.setup == name]):
+    for name, missing_generator, start in generators:
+        selected = [row for row in rows if row.setup == name]
+        if not selected:
             continue
-        if reason := reason or EtcdSystem.missing(etcd):
+        if reason := missing_generator or EtcdSystem.missing(etcd):
             log(f"skipping {len(selected)} rows: {reason}")
             continue
         log(f"{name}: starting two clusters")
-        (own := directory / name).mkdir()
-        async with AsyncExitStack() as stack:
-            sides, other = [], EtcdSystem(own, etcd)
-            for store in KvorumSystem(Cluster(own)), other:
-                stack.callback(store.end)
-                await store.start()
-                sides.append(await start(store, stack))
-            for row in selected:
-                run, baseline = [await prepare(row) for prepare in sides]
-                comparisons.append(
-                    await ratios.compare(row.name, run, other.release(), baseline, settings.rounds)
-                )
-                log(ratios.row(comparisons[-1]))
+        home = directory / name
+        home.mkdir()
+        other = EtcdSystem(home, etcd)
+        stores = (KvorumSystem(Cluster(home)), other)
+        comparisons += await _compare(stores, other.release(), start, selected, settings, log)
     return comparisons
 
 
-def geometric_mean_line(comparisons: Sequence[ratios.Comparison]) -> str:
-    """Format the geometric mean of the Go client's rows."""
-    rows = [one for one in comparisons if one.name.endswith("-go")]
-    subject = f"{len(rows)} workloads of the Go client"
-    return f"Geometric mean of {subject}: {ratios.mean(rows)}" if rows else ""
+async def against_revision(
+    directory: Path,
+    rows: Sequence[Row],
+    settings: Settings,
+    packages: Path,
+    log: Callable[[str], None],
+) -> list[ratios.Comparison]:
+    """Compare this revision with the server in the directory `packages`, using the Go client."""
+    if reason := go_client.missing():
+        log(f"skipping {len(rows)} rows: {reason}")
+        return []
+    stores = []
+    for name, modules in (("current", None), ("baseline", packages)):
+        (directory / name).mkdir()
+        stores.append(KvorumSystem(Cluster(directory / name), modules))
+    start = partial(_start_go, directory, settings)
+    return await _compare(stores, ratios.OTHER_REVISION, start, rows, settings, log)
+
+
+async def _compare(
+    stores: Sequence[Store],
+    baseline_name: str,
+    start: Start,
+    rows: Sequence[Row],
+    settings: Settings,
+    log: Callable[[str], None],
+) -> list[ratios.Comparison]:
+    """Start both `stores`, and compare the first with the second."""
+    comparisons = []
+    async with AsyncExitStack() as stack:
+        sides = []
+        for store in stores:
+            stack.callback(store.end)
+            await store.start()
+            sides.append(await start(store, stack))
+        for row in rows:
+            run, baseline = [await prepare(row) for prepare in sides]
+            result = await ratios.compare(row.name, run, baseline_name, baseline, settings.rounds)
+            log(ratios.row(result))
+            comparisons.append(result)
+    return comparisons
+
+
+def mean_lines(comparisons: Sequence[ratios.Comparison]) -> Iterator[str]:
+    """Yield the geometric mean of the Go client's rows, if there are any."""
+    if rows := [one for one in comparisons if one.name.endswith("-go")]:
+        yield f"Geometric mean of {len(rows)} workloads of the Go client: {ratios.mean(rows)}"
 
 
 async def _start_go(
     directory: Path, settings: Settings, store: Store, stack: AsyncExitStack
 ) -> Prepare:
-    program, endpoints = go_client.build(directory), await store.endpoints()
+    program = go_client.build(directory)
+    endpoints = await store.endpoints()
 
     def command(operation: str, in_flight: int) -> list[str]:
         arguments = (program, endpoints, operation, in_flight, settings.seconds, settings.keys)
@@ -142,7 +180,8 @@ async def _start_go(
 async def _start_kubernetes(
     directory: Path, objects: int, store: Store, stack: AsyncExitStack
 ) -> Prepare:
-    endpoints, options = await store.endpoints(), ["--watch-cache-sizes=configmaps#0"]
+    endpoints = await store.endpoints()
+    options = ["--watch-cache-sizes=configmaps#0"]
     server = ApiServer(find("kube-apiserver"), directory / f"{store.name}-api", endpoints, options)
     await stack.enter_context(server.started()).ready()
     api = await stack.enter_async_context(server.client())
@@ -180,7 +219,8 @@ class _Load:
     async def _create(self, count: int, workers: int) -> Measurement:
         names = itertools.islice(self._names, count)
         calls = (partial(self._create_secret, name) for name in names)
-        samples, before = Samples(), Costs.until_now(self._servers)
+        samples = Samples()
+        before = Costs.until_now(self._servers)
         await run_workers([calls] * workers, ROUND_SECONDS_MAX, (), samples)
         return measurement_of(samples, Costs.until_now(self._servers) - before)
 
@@ -212,10 +252,12 @@ class _Load:
 
         Each object counts as one operation, whose latency is the time to fetch its page.
         """
-        samples, before = Samples(), Costs.until_now(self._servers)
+        samples = Samples()
+        before = Costs.until_now(self._servers)
         token = ""
         while True:
-            began, query = time.monotonic_ns(), {"limit": str(PAGE_OBJECTS), "continue": token}
+            began = time.monotonic_ns()
+            query = {"limit": str(PAGE_OBJECTS), "continue": token}
             async with self._api.session.get(CONFIG_MAPS, params=query, headers=PROTOBUF) as page:
                 await raise_for_status(page)
                 items, token = _parse_page(await page.read())

@@ -16,7 +16,8 @@ from bench.systems import GrpcSystem, KvorumSystem, SecuredSystem, System, Testb
 from tests.kit.cluster import Cluster
 from tests.kit.guarded import GuardedCluster
 
-PAUSED_SECONDS, RUNNING_SECONDS = 0.020, 0.005
+PAUSED_SECONDS = 0.020
+RUNNING_SECONDS = 0.005
 """How long a slow follower is stopped, and how long it runs in between."""
 
 CLIENT_ROWS = (
@@ -58,28 +59,15 @@ async def against_etcd(
 
 
 async def against_revision(
-    directory: Path, rows: Sequence[Row], settings: Settings, baseline: Path, log: Log
+    directory: Path, rows: Sequence[Row], settings: Settings, packages: Path, log: Log
 ) -> list[Comparison]:
-    """Compare this revision with the server and client library in the directory `baseline`."""
-    compiled = any(baseline.glob("kvorum_server/*/*.so"))
-    log(f"baseline: {baseline}, {'compiled' if compiled else 'interpreted'}")
-    packages = baseline_packages(baseline, directory)
+    """Compare this revision with the server and client library in the directory `packages`."""
     systems = [
         KvorumSystem(Cluster(_new(directory / "current"))),
         KvorumSystem(Cluster(_new(directory / "baseline")), packages),
     ]
     async with _filled(systems, settings) as testbed:
-        return await _compare(testbed, "baseline", rows, settings, log)
-
-
-def baseline_packages(baseline: Path, directory: Path) -> Path:
-    """Return a new folder in `directory` with the server and client library of `baseline`."""
-    # The load generator is part of kvorum_cli, and must be the current one for both revisions.
-    packages = _new(directory / "packages")
-    for entry in baseline.iterdir():
-        if entry.name != "kvorum_cli":
-            (packages / entry.name).symlink_to(entry)
-    return packages
+        return await _compare(testbed, ratios.OTHER_REVISION, rows, settings, log)
 
 
 async def against_defaults(

@@ -10,10 +10,9 @@ from itertools import count
 from pathlib import Path
 
 from bench import ratios
-from bench.library import baseline_packages
 from bench.load import Measurement
 from bench.ratios import Comparison, Row, Run, Settings
-from bench.systems import ROOT, KvorumSystem
+from bench.systems import ROOT, KvorumSystem, baseline_packages
 from kvorum import AsyncClient, Queue
 from kvorum._recipes.job_keys import digits_of
 from tests.kit.cluster import Cluster, python_path

@@ -1,11 +1,11 @@
-"""Compare the throughput of two systems in alternating rounds.
+"""Compare the throughput of a system with its baselines in alternating rounds.
 
-Each round measures both systems back to back and yields one ratio, so slow changes in the speed of
-the machine cancel out. The order is reversed in every second round.
+Each round measures all systems back to back and yields one ratio per baseline, so slow changes in
+the speed of the machine cancel out. The order is reversed in every second round.
 """
 
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import geometric_mean, median
 
@@ -14,6 +14,8 @@ from bench.load import Job, Measurement
 Run = Callable[[], Awaitable[Measurement]]
 
 EMPTY_ROUNDS_MAX = 20
+OTHER_REVISION = "baseline"
+"""The name of the baseline that ``--baseline`` selects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,13 +55,18 @@ class Settings:
     seconds: float
     keys: int
 
+    @property
+    def warm_up_seconds(self) -> float:
+        """How long a workload runs before it is measured."""
+        return min(1.0, self.seconds / 4)
+
     def job(self, row: Row, servers: tuple[int, ...]) -> Job:
         """Return the job for one round. `servers` are the PIDs whose CPU time is measured."""
         return Job(
             operation=row.operation,
             in_flight=row.in_flight,
             seconds=self.seconds,
-            warm_up_seconds=min(1.0, self.seconds / 4),
+            warm_up_seconds=self.warm_up_seconds,
             keys=self.keys,
             servers=servers,
         )
@@ -102,10 +109,23 @@ async def _measure(label: str, run: Run) -> Measurement:
 async def compare(
     name: str, run: Run, baseline_name: str, run_baseline: Run, rounds: int
 ) -> Comparison:
-    """Call `run` and `run_baseline` once per round. Raise AssertionError if any call failed."""
+    """Call `compare_all` with one baseline."""
+    (comparison,) = await compare_all(name, run, {baseline_name: run_baseline}, rounds)
+    return comparison
+
+
+async def compare_all(
+    name: str, run: Run, baselines: Mapping[str, Run], rounds: int
+) -> list[Comparison]:
+    """Call `run` and each of the `baselines` once per round, and return one result per baseline.
+
+    Raise AssertionError if any call failed.
+    """
     measured: list[Measurement] = []
-    baseline: list[Measurement] = []
-    sides = [(name, run, measured), (f"{name} ({baseline_name})", run_baseline, baseline)]
+    by_baseline: dict[str, list[Measurement]] = {baseline: [] for baseline in baselines}
+    sides = [(name, run, measured)]
+    for baseline, run_baseline in baselines.items():
+        sides.append((f"{name} ({baseline})", run_baseline, by_baseline[baseline]))
     for _ in range(rounds):
         for label, side, results in sides:
             result = await _measure(label, side)
@@ -113,7 +133,10 @@ async def compare(
             assert result.operations, f"{label}: no call completed; increase --seconds"
             results.append(result)
         sides.reverse()
-    return Comparison(name, baseline_name, tuple(measured), tuple(baseline))
+    return [
+        Comparison(name, baseline, tuple(measured), tuple(results))
+        for baseline, results in by_baseline.items()
+    ]
 
 
 def row(comparison: Comparison) -> str:

@@ -20,6 +20,17 @@ LINE_BYTES_MAX = 1 << 20
 """The maximum length of a result line from a client process."""
 
 
+def baseline_packages(baseline: Path, directory: Path) -> Path:
+    """Return a new folder in `directory` with the server and client library of `baseline`."""
+    packages = directory / "packages"
+    packages.mkdir()
+    for entry in baseline.iterdir():
+        # The load generator is part of kvorum_cli, and must be the current one for both revisions.
+        if entry.name != "kvorum_cli":
+            (packages / entry.name).symlink_to(entry)
+    return packages
+
+
 class System(Protocol):
     """A set of servers under test."""
 

@@ -1,6 +1,7 @@
 """A smoke test of the benchmarks, with real nodes and separate client processes."""
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -38,6 +39,30 @@ def test_etcd_benchmark_runs_every_workload_of_the_go_client(tmp_path: Path) -> 
     results = run_benchmark(tmp_path, "etcd", "--rows", rows)
     workloads = {row.operation for row in etcd_api.ROWS if row.setup == "go"}
     assert {result["name"].partition("-")[0] for result in results} == workloads
+
+
+@pytest.mark.slow
+def test_recipes_benchmark_compares_partitions_without_other_systems(tmp_path: Path) -> None:
+    (result,) = run_benchmark(tmp_path, "recipes", "--rows", "across-1")
+    assert result["baseline_name"] == "one partition"
+    assert result["rounds"][0]["operations"] > 0
+
+
+def test_recipes_benchmark_without_a_program_exits_with_a_remedy(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "bench", "recipes", "--against", "redis"]
+    environment = os.environ | {"PATH": str(tmp_path)}
+    done = subprocess.run(
+        command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 1
+    assert "Redis is not installed; install it (Debian: apt-get install redis" in done.stderr
+
+
+@pytest.mark.slow
+def test_limits_benchmark_counts_the_writes_of_the_hits(tmp_path: Path) -> None:
+    (result,) = run_benchmark(tmp_path, "limits")
+    (writes,) = result["rounds"]["writes per hit"]
+    assert writes > 0
 
 
 @pytest.mark.slow
