@@ -21,6 +21,7 @@ from kvorum import (
     ClusterStatus,
     Compacted,
     FaultTolerance,
+    KvorumError,
     LimitUsage,
     Membership,
     NodeStatus,
@@ -101,7 +102,14 @@ async def query_nodes(
     names = {member.address: member.name for member in (*earlier, *members)}
     views = [NodeView(node.name, node.endpoint, node, "", found.nodes) for node in found.nodes]
     for endpoint, reason in found.unreachable:
-        views.append(NodeView(names.get(endpoint, ""), endpoint, None, _problem(endpoint, reason)))
+        name = names.get(endpoint, "")
+        if reason.startswith(f"{endpoint} "):  # the node responded, but is in another cluster
+            problem = reason.removeprefix(f"{endpoint} ")
+            with contextlib.suppress(KvorumError):
+                name = (await client.status(endpoint, timeout=timeout)).name
+        else:
+            problem = "unreachable: " + reason.rpartition("gave no status: ")[2]
+        views.append(NodeView(name, endpoint, None, problem))
     return sorted(views, key=lambda view: (view.name == "", view.name, view.address))
 
 
@@ -120,13 +128,6 @@ def check_all_partitions_reachable(statuses: Sequence[NodeStatus]) -> None:
             "unavailable; start the nodes that are down, or see docs/operate/backup-and-repair.md "
             "if their data is permanently lost",
         )
-
-
-def _problem(endpoint: str, reason: str) -> str:
-    """Remove the address from `reason`, because the table has a column for it."""
-    if reason.startswith(f"{endpoint} "):  # the node responded, but is in another cluster
-        return reason.removeprefix(f"{endpoint} ")
-    return "unreachable: " + reason.rpartition("gave no status: ")[2]
 
 
 def _show(chosen: Settings, views: list[NodeView]) -> None:
