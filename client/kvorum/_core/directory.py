@@ -276,18 +276,20 @@ class Directory:
         """Return whether to wait until a node names the leader, instead of dialling another one.
 
         After a failover, all clients reconnect together, and their handshakes queue. Dialling every
-        replica would multiply that work. It is also unnecessary once the untried replicas are not a
-        majority, because a leader then needs the vote of a node that the client already tries.
+        replica would multiply that work. It is also unnecessary once the untried replicas are a
+        minority, because a leader then needs the vote of a node that the client already tries.
         """
         if not self.has_costly_dials or route.any_replica:
             return False
-        # That node may be unreachable only for this client, so leave time to try the others.
-        if route.has_used_half_of_timeout(now):
+        # That node may be unreachable only for this client, or the list of replicas may be
+        # outdated. Try the others when an election should have ended, or before the call times out.
+        if route.steps >= FAST_STEPS or route.has_used_half_of_timeout(now):
             return False
         replicas = self.replicas(route.group)
         working = [link for link in replicas if not link.failures and not link.suspect]
         untried = [link for link in working if link.state is LinkState.IDLE]
-        return len(untried) < len(working) and len(untried) <= len(replicas) // 2
+        # Exactly half is too many, because one replica may be a learner, which does not vote.
+        return len(untried) < len(working) and 2 * len(untried) < len(replicas)
 
     def scatter(self, route: Route, lost: Link) -> None:
         """Start the next search of `route` at a random node other than that of `lost`.
