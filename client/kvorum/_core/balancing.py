@@ -9,8 +9,8 @@ There are three modes:
 The last two modes prefer the nodes with the lowest DNS SRV priority. They divide the queued reads
 in bulk, so a thousand reads become one message per node.
 
-A node that has failed is excluded from load balancing for a while (see `node_health`). It then gets
-one read as a test. That read is also sent to another node, so that no caller depends on the failed
+A node that has failed is ejected from load balancing for a while (see `node_health`). It then gets
+one read as a probe. That read is also sent to another node, so that no caller depends on the failed
 node. If no node is healthy, the client tries the nodes one by one, as in the `"sticky"` mode.
 """
 
@@ -56,8 +56,10 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield healthy replicas until `route` is empty or none is left. After each, the caller
+        """Yield replicas until `route` is empty or no replica is healthy. After each, the caller
         must send up to `route.share` reads on that link.
+
+        An ejected replica is yielded only for a probe, while `route.is_probing` is set.
         """
         while route.has_work():
             links = self._directory.replicas(route.group)
@@ -68,6 +70,7 @@ class Balancer:
                 route.is_probing = False
                 return
             route.target = None
+            # A trusted route is not limited to one request in flight.
             route.trusted = True
             for link in ready:
                 if link not in good and _probe(route, link, now):
@@ -93,7 +96,9 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Mark the silent carriers of `calls` as suspect, and requeue the calls with no other."""
+        """Mark the silent links that carry `calls` as suspect. Requeue each call that is in flight
+        only on suspect links.
+        """
         for call in calls:
             for link in call.carriers:
                 if not link.suspect and now - link.received_at > SILENCE_SECONDS + link.round_trip:

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from kvorum._core.route import Route
 
 SESSION_WINDOW_MAX = 4096
+"""The most unacknowledged commands of a session, unless the node sets a lower limit."""
 
 
 class Promise(Protocol):
@@ -98,7 +99,9 @@ class Call:
     ) -> None:
         self.route = route
         self.arm = decoder.arm
+        """The field of the `Result` oneof that a successful response has."""
         self.request = decoder.request or decoder.arm
+        """The name of the request in messages."""
         self.decode = decoder.decode
         self.waits_for_locks = decoder.waits_for_locks
         self.promise = promise
@@ -108,7 +111,9 @@ class Call:
         self.sent_at = 0.0
         self.queued = False
         self.attempts = 0
+        """The number of delayed retries so far, which determines the next delay."""
         self.rejection: wire.Error | None = None
+        """The error to report at the deadline. It is cleared when the call is sent again."""
 
     def drop_carrier(self, link: Link) -> None:
         """Record that no response is expected on `link` any more."""
@@ -163,9 +168,9 @@ class QueryCall(Call):
 class CommandCall(Call):
     """A write, with the state that is needed to retry it.
 
-    `encoded` is empty until it is first sent, and `sequence` is 0 without a session. A `repeatable`
-    write may be resent after its connection breaks. An `urgent` one, such as a lease renewal, has
-    priority in the client and the node.
+    `encoded` is empty until `encode_with` or `encode_alone` is called, and `sequence` is 0 without
+    a session. A `repeatable` write may be resent after its connection breaks. An `urgent` one, such
+    as a lease renewal, has priority in the client and the node.
     """
 
     __slots__ = ("batch", "encoded", "repeatable", "sequence", "session", "uncertain", "urgent")
@@ -186,6 +191,7 @@ class CommandCall(Call):
         self.sequence = 0
         self.repeatable = False
         self.uncertain = False
+        """Whether an attempt that is no longer in flight may have been applied."""
         self.urgent = False
 
     def size(self) -> int:

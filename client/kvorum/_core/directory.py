@@ -72,9 +72,11 @@ class Directory:
         self.named_at: dict[str, float] = {}
         """By address: when a redirect last named the member as a leader."""
         self._holders: dict[int, tuple[str, ...]] = {}
+        """By group: the addresses of its replicas."""
         self.level = 0
         """The highest feature level that any node has reported."""
         self._catalog_index = -1
+        """The catalog's log index at which the newest partition table was read."""
         self.has_costly_dials = False
         """Whether a connection costs its node much CPU time, as a TLS handshake does."""
 
@@ -146,6 +148,7 @@ class Directory:
         This happens if a DNS record is outdated or a node has moved. If the link stayed open, the
         client would never reach the intended member.
         """
+        # An address that is not a member's, such as a load balancer's, may lead to any member.
         if hello.address in ("", link.address) or link.address not in hello.addresses:
             return None
         return f"currently leads to {hello.name}, which is not the expected node"
@@ -179,7 +182,7 @@ class Directory:
         return [self.link(address) for address in holders] or list(self._links.values())
 
     def nearest(self, links: list[Link]) -> list[Link]:
-        """Return those of `links` that have the lowest DNS SRV priority, or none at all."""
+        """Return those of `links` that have the lowest DNS SRV priority or have no priority."""
         priorities = self._priorities
         if not priorities:
             return links
@@ -315,6 +318,7 @@ class Directory:
             route.rejections.setdefault(link, NodeHealth()).eject(now)
             if route.target is None:
                 return
+        # The route has already moved to another node, so this rejection is outdated.
         if route.target is not None and route.target is not link:
             return
         if route.any_replica:

@@ -47,12 +47,16 @@ from kvorum_proto.net.endpoints import Endpoint
 from kvorum_proto.wire.rules import EXPIRY_LAG, rule_of
 
 SWEEP_SECONDS = 0.050
-"""The interval between deadline checks. A timer per call would cost more than the call."""
+"""The interval between sweeps, which check the deadlines of all pending calls. A timer per call
+would cost more than the call.
+"""
 FEW_CALLS = 32
-"""The most pending calls among which `wake_at` searches for the earliest deadline."""
+"""The most pending calls among which `_sweep_during_search` finds the earliest deadline."""
 
 CONTACT_GROUP = -1
-"""The pseudo-group of requests that only wait for the first hello, and are never sent."""
+"""The pseudo-group of requests that are never sent. They only wait for a hello, the first message
+of a node on a connection.
+"""
 
 
 class ProtocolViolation(Exception):
@@ -83,11 +87,13 @@ class Dispatcher:
         """Decides whether a write is retried after a `DISK_FULL` error."""
         self.request_bytes_max = REQUEST_BYTES_MAX
         self._routes: dict[tuple[int, bool], Route] = {}
+        """By group and `any_replica`."""
         self.pending = PendingCalls()
         self._retries = RetryQueue(jitter)
         self._to_open: list[Link] = []
         self._next_sweep = 0.0
         self._wrong_cluster = ""
+        """The error message, once every endpoint is known to belong to another cluster."""
         self._is_closed = False
         self._principal = 0
         """The id of the authenticated user from the node's hello, or 0 if anonymous."""
@@ -162,8 +168,8 @@ class Dispatcher:
     # --- Calls ---
 
     def submit(self, call: Request) -> None:
-        """Queue `call`. Raise `Busy` if too many calls are pending, or `WrongCluster` if every
-        endpoint belongs to another cluster.
+        """Queue `call`, or fail it if it is too large. Raise `Busy` if too many calls are pending,
+        or `WrongCluster` if every endpoint belongs to another cluster.
         """
         if self._wrong_cluster:
             raise WrongCluster(self._wrong_cluster)
@@ -242,6 +248,7 @@ class Dispatcher:
             self.pending.succeed(call, None)
         self.contact.queries.clear()
         for route in self._routes.values():
+            # Use the leader that the hello names, unless a probe's response is pending.
             if not route.trusted and not route.probe_sent_at:
                 self.directory.suggest(route, named.get(route.group, ""), now)
             if route.target is None and route.has_work():
@@ -305,6 +312,7 @@ class Dispatcher:
                 raise ProtocolViolation(
                     "the node sent a response with different numbers of results and request ids"
                 )
+            # A long query that is still running causes responses without results.
             if not numbers:
                 self._keep_waiting(link, replies.group, now)
             to_resend: list[Request] = []
@@ -320,7 +328,8 @@ class Dispatcher:
                 if arm == call.arm:
                     if call.route not in served:
                         served[call.route] = None
-                        # A node's promises resume their calls immediately, and those read this.
+                        # Set these first. In a server that uses this client, `set_result` resumes
+                        # the caller immediately, and the caller reads them.
                         call.route.term, call.route.revision = replies.term, replies.revision
                         call.route.commit = replies.commit
                     promise = call.promise
@@ -338,6 +347,8 @@ class Dispatcher:
                 call.drop_carrier(link)
                 if self._handle_rejection(call, link, result.error, now):
                     to_resend.append(call)
+            # Measure only a call that is in flight on no other link, because `sent_at` is the time
+            # of its latest attempt.
             if numbers and call is not None and call.carriers == (link,):
                 link.round_trip = min(link.round_trip, now - call.sent_at)
             if to_resend:
@@ -411,6 +422,7 @@ class Dispatcher:
                 if full := packer.add(link, frame):
                     yield link, full
                 if route.is_probing:
+                    # The probe also goes to a healthy node, in case this node has not recovered.
                     route.requeue([link.in_flight[link.last_id]])
         yield from packer.rest()
 
@@ -431,11 +443,13 @@ class Dispatcher:
         if target is None:
             if now < route.search_at:
                 return None
+            # Only the first search starts at the recorded leader, which may have failed since.
             hint = "" if route.any_replica or route.targeted_at else self.leader_of(route.group)
             target = self.directory.find_target(route, hint, now)
             if target is None:
                 return None
         if target.state is LinkState.READY:
+            # The requests of `contact` need only the connection, and are never sent.
             return None if target.congested or route is self.contact else target
         if target.state is LinkState.IDLE:
             self._dial(target, now)
@@ -505,6 +519,7 @@ class Dispatcher:
             case wire.DISK_FULL if isinstance(call, CommandCall) and not (
                 call.maybe_applied or self.waits_for_space(error)
             ):
+                # A write that may have been applied is retried instead, to learn its outcome.
                 route.confirm(link, now)
                 self.pending.fail(call, from_wire(error))
             case wire.BUSY | wire.DISK_FULL | wire.WINDOW_EXCEEDED:
@@ -516,6 +531,7 @@ class Dispatcher:
                 # A new leader has not yet applied all entries of its predecessor.
                 self._retries.add(call, error, now)
             case wire.FUTURE_REVISION if route.any_replica and not _is_follower_read(call):
+                # This replica lags, and another one may have reached the revision.
                 self.directory.redirect(route, link, error, now)
                 self._retries.add(call, error, now)
             case wire.LOCKED if call.waits_for_locks and not call.promise.done():
@@ -588,9 +604,8 @@ class Dispatcher:
                 route.search(now + target.overload_delay(now))
             return
         probe_lost = not route.trusted and 0.0 < route.probe_sent_at < now - PROBE_SECONDS
-        if (has_overdue or (probe_lost and route.has_work())) and route.silent(
-            now, _silence_max(route)
-        ):
+        is_held_up = has_overdue or (probe_lost and route.has_work())
+        if is_held_up and route.silent(now, _silence_max(route)):
             if not target.suspect:
                 self._log.warning("%s does not respond; trying other nodes", target.address)
             # The client cannot distinguish a slow node from a failed one. Switching is safe in both
@@ -606,6 +621,7 @@ class Dispatcher:
             )
 
     def _drop_target(self, link: Link, now: float) -> None:
+        """Remove `link` from all routes. Those that targeted it search for another node."""
         for route in self._routes.values():
             route.rejections.pop(link, None)
             if route.target is link:
@@ -642,10 +658,14 @@ def _is_follower_read(call: Request) -> bool:
 
 
 def _is_optimistic(call: Request) -> bool:
+    """Return whether `call` is a transaction's read, which the leader serves without confirming its
+    leadership.
+    """
     return not isinstance(call, CommandCall) and call.query.consistency == wire.Query.OPTIMISTIC
 
 
 def _silence_max(route: Route) -> float:
+    """Return the seconds without a response after which the target of `route` is suspect."""
     round_trip = 0.0 if route.target is None else route.target.round_trip
     # The first request to a node may wait for a commit, which crosses the network as well.
     return SILENCE_SECONDS + round_trip if route.trusted else PROBE_SECONDS + 2 * round_trip

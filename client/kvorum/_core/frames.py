@@ -31,10 +31,11 @@ def next_frame(
     """Remove calls from `route`, and return them as a frame for `link`, or None if none is ready.
 
     `prepare` encodes a write, or returns False if the write must wait. That write and those behind
-    it then stay queued, but reads are still sent.
+    it in its queue then stay queued, but reads are still sent.
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:
+        # An untrusted target gets one request, the probe, until it responds.
         allowance = 0 if route.probe_sent_at else 1
     frame = ClientFrame()
     size = 0
@@ -102,6 +103,7 @@ def _take_commands(
                 break
             continue
         size += len(call.encoded)
+        # The first write is taken whatever its size.
         if size > FRAME_BYTES_MAX and ids:
             break
         waiting.popleft().queued = False

@@ -23,13 +23,14 @@ It equals the shortest default election timeout. Trying earlier would be useless
 leader would not have been replaced yet.
 """
 ROUND_TRIP_SECONDS_MAX = 1.0
+"""The limit on the estimate `Link.round_trip`."""
 DEAD_STREAM_SECONDS = 3.0
 """How long a suspect node may be silent before the client reconnects. A connection can break
 without an error, for example after a fork.
 """
 DEAD_STREAM_SECONDS_MAX = 24.0
-"""That time doubles up to this limit while new connections are silent too. A slow write could
-otherwise never complete.
+"""`DEAD_STREAM_SECONDS` doubles up to this limit while new connections are silent too. A slow write
+could otherwise never complete.
 """
 AVOID_SUSPECT_SECONDS = 1.0
 """How long other nodes are preferred to one that has stopped responding."""
@@ -79,10 +80,13 @@ class Link:
         self.address = address
         self.state = LinkState.IDLE
         self.changed_at = 0.0
+        """When the link last became IDLE, OPENING or READY."""
         self.retry_at = 0.0
         self.failures = 0
+        """The connections that have ended or failed to open since the last hello."""
         self.received_at = self.silent_since = 0.0
         self.dead_seconds = DEAD_STREAM_SECONDS
+        """How long the link may be suspect and silent before it is closed."""
         self.round_trip = 0.0
         """An estimate of the network round trip: the shortest response time on this connection, in
         seconds. The client waits this much longer before it considers the node unresponsive.
@@ -91,7 +95,9 @@ class Link:
         self.suspect = False
         self.avoided_until = 0.0
         self.congested = False
+        """Whether so many bytes are unsent that further requests must wait."""
         self.reason = ""
+        """The node's last failure or rejection, for error messages."""
         self.unwanted = False
         """Whether the client's I/O layer should close this connection."""
         self.last_id = 0
@@ -106,6 +112,7 @@ class Link:
     def mark_suspect(self, now: float) -> None:
         """Record that the node's responses are overdue, and prefer other nodes for a while."""
         assert self.state is LinkState.READY, f"{self!r} is not ready"
+        # A connection that has worked for a long time resets the doubling of `dead_seconds`.
         if self.received_at - self.changed_at > DEAD_STREAM_SECONDS_MAX:
             self.dead_seconds = DEAD_STREAM_SECONDS
         if not self.suspect:
@@ -130,7 +137,9 @@ class Link:
         )
 
     def overload_delay(self, now: float) -> float:
-        """Return the seconds by which to delay retries because this connection opens slowly."""
+        """Return the seconds by which to delay retries because this connection opens slowly. That
+        is half of the time by which the opening has exceeded `SILENCE_SECONDS`, up to `RETRY_MAX`.
+        """
         if self.state is not LinkState.OPENING:
             return 0.0
         return min(max(0.0, now - self.changed_at - SILENCE_SECONDS) / 2, RETRY_MAX)

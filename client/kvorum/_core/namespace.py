@@ -68,7 +68,9 @@ class Namespace:
         return self.prefix + key if key and not key.startswith(RESERVED) else key
 
     def range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-        """Return the bounds with the prefix. An open range ends with the namespace."""
+        """Return the bounds with the prefix, unless they are reserved. An open range ends with the
+        namespace.
+        """
         if not range_end or key.startswith(RESERVED):
             return self.key(key), range_end
         end = self._end if range_end == TO_THE_END else self.prefix + range_end
@@ -194,7 +196,7 @@ class Namespace:
             case "txn":
                 for step in result.txn.results:
                     self.answer(step)
-            case "lease":  # hide keys of other namespaces; `next_key` stays untranslated
+            case "lease":  # hide keys of other namespaces; `next_key` may be one of those
                 result.lease.keys[:] = [
                     self._strip(key) for key in result.lease.keys if self._contains(key)
                 ]

@@ -30,6 +30,7 @@ class PendingCalls:
     def extend(self, since: float, now: float) -> None:
         """Postpone each deadline by the time for which its call was affected by a blocked loop."""
         for call in self.calls:
+            # `deadline - timeout` is the start of the call, which may be later than `since`.
             call.deadline += now - max(since, call.deadline - call.timeout)
 
     def give_up(self, call: Request) -> None:

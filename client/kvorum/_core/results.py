@@ -38,7 +38,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Decoder(Generic[T_co]):
-    """Converts the result of one kind of request. `arm` is the oneof field that it must have."""
+    """Converts the result of one kind of request. `arm` is the result's expected oneof field."""
 
     arm: str
     decode: Callable[[wire.Result], T_co]
@@ -71,7 +71,7 @@ def item_of(message: wire.Item) -> Item:
 def event_of(message: WatchEvent) -> Event:
     item = message.item
     previous = item_of(message.previous) if message.HasField("previous") else None
-    if not item.version:
+    if not item.version:  # the key was deleted
         return Event("delete", item.key, b"", item.mod_revision, previous)
     return Event(
         "put",
@@ -171,7 +171,7 @@ def _membership(result: wire.Result) -> Membership:
         ),
         groups=groups,
         level=message.level,
-        # Nodes before release 0.4 do not report the number.
+        # Nodes before release 0.4 report 0. Then count the voters, except those of the catalog.
         replicas=message.replicas
         or max((len(members.voters) for members in groups if members.group), default=0),
     )
@@ -186,10 +186,10 @@ def _group_members(
     voters = {seat.identity for seat in placement.seats if seat.voter}
     learners = {seat.identity for seat in placement.seats if not seat.voter}
     if report is None:
-        settled = placement.version == 0
+        settled = placement.version == 0  # unchanged since the bootstrap
     else:
         settled = set(report.voters) == voters and set(report.learners) == learners
-    if placement.replicas:
+    if placement.replicas:  # 0 unless `set_replicas` was called
         settled = settled and min(placement.replicas, eligible) <= len(voters) <= placement.replicas
     return GroupMembers(
         placement.group,

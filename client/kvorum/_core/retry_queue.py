@@ -20,6 +20,7 @@ class RetryQueue:
         self._jitter = jitter
         self._calls: list[tuple[float, int, Request]] = []
         self._added = 0
+        """Breaks ties in the heap, because calls cannot be compared."""
 
     def add(self, call: Request, error: Error, now: float) -> None:
         """Schedule a retry for a rejected call, unless the call has already completed."""

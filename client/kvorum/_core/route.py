@@ -1,9 +1,9 @@
 """A route: the client's queue of requests for one group, and the node to send them to.
 
 That node is called the target. The target is trusted if it has served a request for the group or
-was reported as the leader. An untrusted target gets only one request until it responds. Trying a
-wrong node therefore costs one rejected request, however many are queued. Without a target, the
-client tries the nodes in round-robin order, one every 10 to 20 ms, and less often during a long
+was reported as the leader. An untrusted target gets only one request, the probe, until it responds.
+Trying a wrong node therefore costs one rejected request, however many are queued. Without a target,
+the client tries the nodes in round-robin order, one every 10 to 20 ms, and less often during a long
 outage.
 
 A group's writes and linearizable reads share a route, because both need the leader. Stale reads
@@ -69,16 +69,20 @@ class Route:
         self.queries: deque[QueryCall] = deque()
         self.session: ClientSession | None = None
         self.opening: CommandCall | None = None
+        """The pending request that opens a session."""
         self.target: Link | None = None
         self.leader = ""
         """The address of the last node that served a request as the leader."""
         self.trusted = False
         self.probe_sent_at = 0.0
+        """When the target last got a request; 0 if it has got none, or has rejected one since."""
         self.targeted_at = 0.0
         self.responded_at = 0.0
         self.search_at = 0.0
+        """The earliest time at which to choose the next target."""
         self.redirects = 0
         self.cursor = 0
+        """The position in the list of nodes at which the round-robin order continues."""
         self.steps = 0
         """The number of nodes tried since one last served this group."""
         self.term = self.revision = self.commit = 0
@@ -86,8 +90,9 @@ class Route:
         self.log_time = 0
         self.log_time_received_at = NEVER
         self.is_spread = False
+        """Whether the reads are load balanced across the replicas."""
         self.rejections: dict[Link, NodeHealth] = {}
-        """The backoff of each node that has rejected a read, which load balancing avoids."""
+        """The ejection state of each node that has rejected a read of this route."""
         self.share = ALL_WAITING
         """The most requests in the next frame. The load balancer sets it to divide reads."""
         self.is_probing = False

@@ -28,12 +28,13 @@ def share_a_tag(start: bytes, range_end: bytes) -> bool:
     length = 0
     for start_byte, end_byte in zip(start, range_end, strict=False):
         if start_byte != end_byte:
-            if end_byte == start_byte + 1 and len(range_end) == length + 1:  # a prefix range
+            # If `range_end` is the end of a prefix, all keys share this byte too.
+            if end_byte == start_byte + 1 and len(range_end) == length + 1:
                 length += 1
             break
         length += 1
     stem = start[:length]
-    return tag_of(stem) != stem
+    return tag_of(stem) != stem  # without a tag, `tag_of` returns its argument
 
 
 def keys_of(txn: wire.Txn) -> set[bytes]:
@@ -91,6 +92,7 @@ class RoutingTable:
         self._firsts = [partition.token_first for partition in partitions]
         self._groups = [partition.group for partition in partitions]
         self._single = self._groups[0] if len(self._groups) == 1 else 0
+        """The group of the only partition, or 0 if there are several."""
         assert CATALOG_GROUP not in self._groups, "the catalog owns no keys"
 
     @property
@@ -127,10 +129,11 @@ class RoutingTable:
     def group_of_txn(self, txn: wire.Txn) -> int:
         """Return the group of all keys of `txn`, or raise `SeveralPartitions`."""
         groups = {self.group_of(key) for key in keys_of(txn)}
-        if len(groups) > 1 or (len(self._groups) > 1 and has_wide_range(txn)):
+        spans_partitions = len(self._groups) > 1 and has_wide_range(txn)
+        if len(groups) > 1 or spans_partitions:
             raise SeveralPartitions(
                 "the keys of a txn must be in one partition: give them a common hash tag such as "
                 "{tag}, or use a cross-partition transaction; a range without a tag spans all "
                 "partitions"
             )
-        return groups.pop() if groups else self._groups[0]
+        return groups.pop() if groups else self._groups[0]  # any group can run a txn without keys

@@ -80,7 +80,7 @@ async def pages(
     limit: int,
     first_pages: Sequence[ScanResult],
 ) -> AsyncIterator[list[Item]]:
-    """Yield the pages of `items`."""
+    """Yield the result of the function `items` page by page."""
     query = with_short_pages(query)
     first_pages = first_pages or [await read_page(group, query) for group in groups]
     streams = [
@@ -114,6 +114,7 @@ async def _pages_of_group(
         if not page_query.range.revision:
             page_query.range.revision = page.revision
         if query.range.reverse:
+            # The end is exclusive, and the next page must include `next_key`.
             page_query.range.range_end = page.next_key + b"\x00"
         else:
             page_query.range.key = page.next_key
@@ -129,6 +130,7 @@ async def _merge(
     unread: dict[AsyncIterator[list[Item]], list[Item]] = {stream: [] for stream in streams}
     while True:
         for stream in [stream for stream, page in unread.items() if not page]:
+            # The stream is added again only if it has another page.
             del unread[stream]
             async for page in stream:
                 unread[stream] = page
@@ -142,7 +144,7 @@ async def _merge(
             known = _up_to(end, page, reverse=reverse)
             merged += known
             del page[: len(known)]
-            known.clear()
+            known.clear()  # lets the caller free the items
         merged.sort(key=lambda item: item.key, reverse=reverse)
         yield merged
 

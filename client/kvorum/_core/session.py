@@ -2,7 +2,8 @@
 
 A client has one session with each group that it writes to. A command gets the session's next
 sequence number when it is first sent, and keeps that number for every retry. The group stores each
-result under that number, so it answers a duplicate without applying the command again.
+result under that number, so it answers a duplicate without applying the command again. A
+command gets a new number only if it is retried after a rejection that proves it had no effect.
 
 Each command also carries the number `acknowledged_below`. The group can discard the results of all
 commands with lower numbers. A command that the client has abandoned counts as acknowledged too, so
@@ -43,6 +44,7 @@ class ClientSession:
         self._window = window
         self._next = 1
         self._low = 1
+        """A lower bound of `acknowledged_below`, which advances it on demand."""
         self._waiting: set[int] = set()
 
     @property
@@ -58,7 +60,7 @@ class ClientSession:
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:
-        """Return whether new writes may use this session. A retry always keeps its own."""
+        """Return whether new writes may use this session. A retry keeps its original session."""
         # The group measures idle time on the leader's clock, which can run ahead of the
         # client's (by at most one election timeout per iteration of the leader's main loop). Use
         # only half of the idle timeout as a safety margin. `used_at` is the time at which the
@@ -67,7 +69,7 @@ class ClientSession:
 
     def has_capacity(self) -> bool:
         """Return whether the session's limit of unacknowledged commands allows another command."""
-        # `_low` may lag, but usually decides this without advancing.
+        # The first test is a shortcut that usually avoids computing `acknowledged_below`.
         return self._next - self._low < self._window or (
             self._next - self.acknowledged_below < self._window
         )

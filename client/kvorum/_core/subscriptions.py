@@ -113,7 +113,9 @@ class Feed:
         self.read_revision = create.from_revision
         """The revision of the last event that was read."""
         self.carrier: NodeFeeds | None = None
+        """The stream that serves this feed, or None while the feed is unassigned."""
         self.number = 0
+        """The id of this feed on that stream."""
         self.skip = 0
         """The number of events at `revision` that a resumed feed will receive a second time."""
         self.received_at = now
@@ -126,7 +128,9 @@ class Feed:
         """
         for message in messages:
             revision = message.item.mod_revision
-            if revision < self.revision or (self.skip and revision > self.revision):
+            # A resumed feed must receive all repeated events before any later revision.
+            misses_repeats = self.skip > 0 and revision > self.revision
+            if revision < self.revision or misses_repeats:
                 raise ProtocolViolation(
                     f"the node sent an event of revision {revision} out of order; the watch is at "
                     f"revision {self.revision}"
@@ -184,6 +188,7 @@ class NodeFeeds:
         """Reset the state for a new stream."""
         self.feeds: dict[int, Feed] = {}
         self.created: dict[int, Feed] = {}
+        """The feeds whose creation has not been sent yet, by number."""
         self.cancelled: list[int] = []
         self.progress_requests: set[int] = set()
         """The groups for which to request a progress notification."""
@@ -210,6 +215,7 @@ class NodeFeeds:
         self.apply_progress(feed)
         feed.carrier = None
         del self.feeds[feed.number]
+        # The node needs a cancellation only if the creation was sent.
         if self.created.pop(feed.number, None) is None:
             self.cancelled.append(feed.number)
 

@@ -38,8 +38,8 @@ from kvorum_proto.kv_pb2 import (
 FEEDS_MAX = 10_000
 """The limit per client. Nodes enforce the same limit on each stream."""
 FEEDS_PER_STREAM = 100
-"""The feeds that one node serves before the client uses another, because a stream costs more than a
-feed. With load balancing, the client uses 1 instead.
+"""The feeds that one node serves before the client uses another node. A stream costs more than a
+feed, so streams are filled first. With load balancing, the number is 1.
 """
 READER_BYTES_MAX = 1 << 20
 """The limit on the unread events of one watch, in bytes. A watch that exceeds the limit is paused
@@ -200,7 +200,7 @@ class WatchRegistry:
         return places
 
     def received_at(self, reader: Reader) -> float:
-        """Return the time since which one of the watch's nodes has sent nothing."""
+        """Return the oldest of the times at which the watch's feeds last received a message."""
         self._apply_progress(reader)
         return min(feed.received_at for feed in reader.feeds)
 
@@ -285,7 +285,7 @@ class WatchRegistry:
             feed = stream.feeds.get(events.watch)
             if feed is not None:
                 self._deliver(feed, events.events)
-            elif events.watch > link.last_id:
+            elif events.watch > link.last_id:  # a lower id belongs to a feed that was released
                 raise ProtocolViolation(
                     f"the node sent events to watch {events.watch}, which does not exist"
                 )
@@ -303,6 +303,7 @@ class WatchRegistry:
             link = stream.link
             if link.state is not LinkState.READY or link.unwanted or now < _due_at(stream):
                 continue
+            # Probe the stream once. Close it if that probe got no response, or if it has no feeds.
             if stream.feeds and stream.probed_at <= stream.received_at:
                 stream.progress_requests.add(next(iter(stream.feeds.values())).group)
                 stream.probed_at = now
@@ -394,6 +395,7 @@ class WatchRegistry:
             )
 
         def cost(stream: NodeFeeds) -> tuple[bool, bool, bool, int, bool, bool, float]:
+            """Return a sort key whose criteria are in order of importance. Lower is better."""
             link = stream.link
             is_open = link.state is LinkState.READY
             return (
