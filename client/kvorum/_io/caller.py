@@ -134,6 +134,7 @@ class Caller:
         loop = self.connections.pump().loop
         while (log_time := route.log_time_at(loop.time())) is None:
             query = Query()
+            # An empty validation does nothing, but its response reports the log time.
             query.validate.SetInParent()
             await self.query(route, query, VALIDATED, timeout)
         return log_time
@@ -174,6 +175,7 @@ class Caller:
         future: asyncio.Future[T] = pump.loop.create_future()
         call = CommandCall(route, batch, decoder, future, pump.loop.time() + timeout, timeout)
         call.urgent = urgent
+        # Other commands are encoded when they are first sent, with the session of that time.
         if idempotent:
             call.encode_alone(repeatable=True)
         pump.flush_soon()
@@ -269,7 +271,7 @@ class Caller:
         `UnknownOutcome` or else the first error.
 
         If a write succeeded, here or earlier (`has_written`), `Unavailable` and `DeadlineExceeded`
-        become `UnknownOutcome`.
+        become `UnknownOutcome`. Their subclasses do not.
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
@@ -278,7 +280,7 @@ class Caller:
         error = first_error(errors)
         call, _ = calls[0]
         is_partial = isinstance(call, CommandCall) and (has_written or len(errors) < len(calls))
-        # Subclasses such as Busy and DiskFull keep their type, because it selects the remedy.
+        # Subclasses such as Busy and DiskFull keep their type, because their remedy differs.
         if is_partial and type(error) in (Unavailable, DeadlineExceeded):
             raise partly_applied(
                 f"the {call.request} request was split into several commands and only some of them "
@@ -289,7 +291,7 @@ class Caller:
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
         """Call `start` for each of `subjects`, in batches of `STEP_CALLS_MAX`, and return the
-        results in order. A failed batch raises as in `finish_all`, and is the last.
+        results in order. If a batch fails, raise as `finish_all` does, and start no further batch.
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):

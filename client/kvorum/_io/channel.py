@@ -163,6 +163,7 @@ class Stream:
     @property
     def connection(self) -> DirectStream | None:
         """The underlying connection, if it is open and is a `DirectStream`."""
+        # The wrappers in `login` and `relays` expose the real connection as `wrapped`.
         stream = getattr(self._stream, "wrapped", self._stream)
         return stream if isinstance(stream, DirectStream) else None
 

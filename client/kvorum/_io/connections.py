@@ -51,6 +51,9 @@ class Connections:
         self._pump: Pump[ServerFrame] | None = None
         self._watch_pump: Pump[WatchedFrame] | None = None
         self._inherited: tuple[object, ...] = ()
+        """The parent's pumps and lookups. They stay referenced so that a child never finalizes
+        them.
+        """
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
@@ -111,7 +114,7 @@ class Connections:
         pump = self._pump or self._watch_pump
         if pump is None or not pump.loop.is_closed():
             return
-        if self.is_inherited:  # forked without hooks
+        if self.is_inherited:  # the fork did not run `_after_fork`, as under uWSGI
             self.become_inherited()
             return
         self._pump = self._watch_pump = self._lookups = None
@@ -136,7 +139,7 @@ class Connections:
         """Return the addresses of all known nodes, after running any DNS lookups that are due.
         Raise `Unavailable` if no address is known.
         """
-        self.pump()
+        self.pump()  # checks that the client is usable, and creates `_lookups`
         if self._lookups is not None:
             await self._lookups.finish()
         addresses = self._dispatcher.addresses()
@@ -171,7 +174,7 @@ class Connections:
             if pump is not None:
                 await self._close_sessions(pump)
         finally:
-            self._dispatcher.abandon(closed)
+            self._dispatcher.abandon(closed)  # the requests that close sessions may be pending
             ending = []
             for worker in (pump, watch_pump, self._lookups):
                 if worker is not None:
@@ -201,12 +204,10 @@ class Connections:
         finally:
             for closing in closings:
                 if not closing.cancel():
-                    closing.exception()
+                    closing.exception()  # keeps asyncio from logging the error
 
     def become_inherited(self) -> None:
-        """Make this client unusable in a forked child process. The connections inherited from the
-        parent stay referenced, but the child never uses them.
-        """
+        """Make this client unusable in a forked child process."""
         self._unusable_reason = INHERITED
         self._inherited += (self._pump, self._watch_pump, self._lookups)
         self._pump = self._watch_pump = self._lookups = None

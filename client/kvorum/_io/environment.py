@@ -66,6 +66,7 @@ class Environment:
         self, transport: Transport, tls: Tls | None, login: Login | None, relays: Relays
     ) -> "Environment":
         """Return a copy that connects with `transport`, `tls` (None for plaintext) and `login`."""
+        # Keep a simulator's own `connect`, unless the options require a real connection.
         if self.connect is not Stream and transport == "frames" and tls is None and login is None:
             return self
         connector = Connector(transport, tls, login, relays)

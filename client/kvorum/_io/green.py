@@ -60,14 +60,16 @@ def current_greenlet() -> Any:
 
 
 def thread_or_greenlet() -> object:
-    """Return the caller. A main greenlet counts as its thread, as it did before patching."""
+    """Return the running greenlet or thread. A main greenlet counts as its thread, so that the
+    result is the same before and after patching.
+    """
     greenlet = current_greenlet()
     return threading.current_thread() if greenlet is None or greenlet.parent is None else greenlet
 
 
 def create_hub() -> None:
-    """Create gevent's hub for the caller before the loop's thread needs one. Two threads that
-    create the first hubs concurrently can deadlock on an import.
+    """Create gevent's hub (its event loop) for the calling thread before the client's thread needs
+    one. Two threads that create the first hubs concurrently can deadlock on an import.
     """
     if (library := _library()) is not None and library.__name__ == "gevent":
         library.get_hub()
@@ -75,7 +77,7 @@ def create_hub() -> None:
 
 def clean_up_thread() -> None:
     """Free what libraries have created for a thread of `start_thread` that is about to end."""
-    # Before Python 3.13, `threading` lists a foreign thread forever once that has logged.
+    # Before Python 3.13, `threading` lists a foreign thread forever after it has logged.
     getattr(threading, "_active", {}).pop(threading.get_ident(), None)
     if (library := _library()) is not None and library.__name__ == "gevent":
         library.get_hub().destroy()

@@ -53,6 +53,7 @@ OTHER_LOGIN_SECONDS_MAX = 0.5
 node can verify a few passwords in this time.
 """
 RENEWAL_SECONDS_MIN = 1.0
+"""A token is not renewed in the background if the renewal would be due sooner than this."""
 RENEWAL_ADDRESSES_MAX = 7
 
 DialPlain = Callable[[str, str], Awaitable[Dialled]]
@@ -135,7 +136,7 @@ class Login:
         delay = (self._ends_at - boot_time()) * random.SystemRandom().uniform(0.35, 0.65)
         if self._is_closed or delay < RENEWAL_SECONDS_MIN:
             return
-        # The timer must not keep a client logging in that the application dropped without closing.
+        # If the application drops the client without closing it, the renewals must stop.
         reference = weakref.ref(self)
 
         def start() -> None:
@@ -207,7 +208,8 @@ class Login:
         try:
             async with stepped_timeout(LOGIN_SECONDS_MAX):
                 if self.password is None:
-                    # Only nodes that have this method can match a claim with a certificate.
+                    # This call only checks the node's release: a node without this method cannot
+                    # match the user name with the certificate.
                     await _call(address, dial, "Auth/WhoAmI", WhoAmIRequest(), WhoAmIResponse)
                     return claim_of(self.user)
                 response = await self._send_password(address, dial)
@@ -216,13 +218,15 @@ class Login:
                 "login timed out: the node did not respond to the login request in time"
             ) from None
         except StreamBroken as broken:
+            # The error for a password without TLS has the same status as "auth is disabled".
             needs_tls = login_rule_of(broken.status, str(broken)) == PASSWORD_NEEDS_TLS
             if needs_tls or broken.status not in (AUTH_DISABLED, UNIMPLEMENTED):
                 raise
             self._expects_token = False
             return claim_of(self.user) if broken.status == AUTH_DISABLED else ""
         if boot_time() + response.seconds < self._ends_at:
-            return None  # a node without a quorum reports a short lifetime
+            # Keep the token that lasts longer. A node without a quorum reports a short lifetime.
+            return None
         self._token = response.token
         self._expects_token = True
         self._ends_at = boot_time() + response.seconds

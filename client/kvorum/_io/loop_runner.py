@@ -22,6 +22,7 @@ from kvorum._io.process import current_process
 from kvorum_proto.clock import boot_time
 
 WAKES_MAX = 4096
+"""The most wake-up bytes that the loop reads from its socket at a time."""
 IDLE_POLL_SECONDS = 1.0
 
 _running: set[asyncio.AbstractEventLoop] = set()
@@ -112,7 +113,7 @@ class LoopRunner:
         try:
             start_thread(self._serve, (failed,))
         except RuntimeError as error:
-            if "new thread" not in str(error):  # raised by a signal handler
+            if "new thread" not in str(error):  # any other error comes from a signal handler
                 raise
             if not was_started:  # otherwise an earlier thread is about to run the loop
                 self._is_started = False
@@ -131,12 +132,14 @@ class LoopRunner:
         except BlockingIOError:  # the socket is full of pending wake-ups
             pass
         except OSError:
-            if not (self._has_ended or self.closing.is_set()):  # raised by a signal handler
+            # While the loop runs, its socket is open, so the error comes from a signal handler.
+            if not (self._has_ended or self.closing.is_set()):
                 raise
 
     # --- In the loop's thread ---
 
     def close_when_idle(self, is_holding: Callable[[], bool]) -> None:
+        """Set `closing` once no call is running and `is_holding` returns False."""
         if self.calls or is_holding():
             loop = asyncio.get_running_loop()
             loop.call_later(IDLE_POLL_SECONDS, self.close_when_idle, is_holding)
@@ -145,6 +148,7 @@ class LoopRunner:
 
     def _serve(self, failed: Callable[[Exception], object]) -> None:
         own = thread_id()
+        # `start` may have started several threads. Only the first one runs the loop.
         if self.thread.setdefault("id", own) != own or self._has_ended:
             return
         with ExitStack() as stack:

@@ -55,6 +55,7 @@ class LoopCall(Generic[T]):
         self.thread_id = thread_id()
         self.greenlet = current_greenlet()
         self.is_over = False
+        """Whether `work` has ended, or could not be started."""
         self.has_failed = False
         self.is_settled = False
         """Whether an abandoned call has been cancelled or undone."""
@@ -220,8 +221,9 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
 class LoopThread:
     """The event loop of a blocking client in one process, shared by any number of threads.
 
-    The first call starts it. Every blocking object refers to this one. After the last of them is
-    dropped, `close` runs in the loop as soon as `is_holding` returns False.
+    The first call starts the loop, except on Python 3.12, where the constructor does. Every
+    blocking object refers to its `LoopThread`. After the last of them is dropped, `close` runs in
+    the loop as soon as `is_holding` returns False, which means that the client renews no lease.
     """
 
     def __init__(
@@ -252,7 +254,7 @@ class LoopThread:
         self.is_closed = True
         try:
             self._end()
-        except BaseException:  # an interrupt; a second one does not wait
+        except BaseException:  # finish closing after an interrupt; a second interrupt ends the wait
             self._end()
             raise
 
@@ -289,8 +291,8 @@ class LoopThread:
         except BaseException:
             if not call.has_failed:
                 try:
-                    # This must be the first call, because a second signal's handler can run
-                    # after any call.
+                    # This must be the first function call in the handler, because a second
+                    # signal can raise an exception after any call.
                     self.posted.put(call.abandon)
                     self.wake()
                     while not (call.is_settled or self._runner.is_gone):
@@ -316,7 +318,7 @@ class LoopThread:
             self._finalizer = self._close_if_dropped(warn=self.warns_if_dropped)
             if is_unsafe_uwsgi_master():
                 warnings.warn(UWSGI_WARNING, RuntimeWarning, stacklevel=1)
-        if call.greenlet is not None:  # the patches may be newer than the thread
+        if call.greenlet is not None:  # gevent may have been enabled after the thread started
             create_hub()
         self.post(call.begin)
         while not (call.is_over or self._runner.is_gone):

@@ -64,6 +64,7 @@ class Owner:
         self.functions = [frame.f_code for frame in frames]
         """The functions that were running, innermost first."""
         self.generator = next(filter(_is_generator, frames), None)
+        """The frame of the innermost generator that was running, or None."""
         self._pool_call = _pool_call(frames)
         self.uses_stack = bool(frames) and _module_of(frames[0]) == "contextlib"
         """Whether an `ExitStack` made the call. Any thread may close a stack."""
@@ -142,7 +143,8 @@ def _application_frames() -> list[FrameType]:
 
 def _pool_call(frames: list[FrameType]) -> _PoolCall | None:
     """Return the submitted call that `frames` belong to, unless it has a context of its own."""
-    # An unfinished generator would swallow a signal handler's exception when it is finalized.
+    # This is a loop, because an unfinished generator expression would swallow a signal handler's
+    # exception when it is finalized.
     for frame in frames:
         if frame.f_code.co_qualname == "_WorkItem.run" and frame.f_back is not None:
             future = getattr(_variable(frame, "self"), "future", None)
@@ -171,8 +173,10 @@ def _is_in_thread_context() -> bool:
         if sys.version_info >= (3, 14):
             return context is getattr(threading.current_thread(), "_context", None)
         try:
+            # This fails for a context that `Context.run` has entered already. A thread's initial
+            # context is never entered in that way. `int` is just a harmless function.
             context.run(int)
-        except RuntimeError:  # `Context.run` has entered it, which it never does for a thread's
+        except RuntimeError:
             return False
         return True
     return False

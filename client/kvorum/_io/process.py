@@ -27,8 +27,11 @@ def _wiped_on_fork() -> memoryview | None:
 
 
 _generation = 0
+"""An offset above all process ids, which grows with each fork that runs Python's hooks."""
 _cached = _wiped_on_fork()
-"""The result of `current_process`, or 0. A system call would cost more than a read of a view."""
+"""A cell with the result of `current_process`, or 0. That function is called for each read of a
+`View`, which costs less than a system call.
+"""
 
 
 def current_process() -> int:

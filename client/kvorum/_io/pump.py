@@ -43,9 +43,9 @@ from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken
 
 WIRE_VERSION = 1
 HELLO_SECONDS = 2.0
-"""How long to wait for a node's hello after a fast connect."""
+"""How long to wait for a node's hello, in addition to the time that connecting took."""
 OUTBOX_BYTES_MAX = 4 << 20
-"""The unsent bytes for one node above which further requests wait. They can still time out."""
+"""The unsent bytes for one node above which further requests wait. Such requests can time out."""
 HEAD_START_CALLS = 128
 """The number of queued requests for one group at which the client sends them immediately,
 instead of at the end of the event loop iteration.
@@ -184,6 +184,9 @@ class Pump(Generic[Frame]):
         self._flush_due_at = 0.0
         self._ran_at = 0.0
         self._pauses = 0
+        """The number of cancelled streams in `_wind_down` or its pause. While it is not 0, no
+        connection is opened.
+        """
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -285,7 +288,7 @@ class Pump(Generic[Frame]):
     def _check_for_stall(self, due_at: float) -> None:
         """Report a stall to the core if the running callback was due much earlier, at `due_at`."""
         now = self.loop.time()
-        since = max(due_at, self._ran_at)  # an earlier callback has reported the time before it
+        since = max(due_at, self._ran_at)  # a stall before `_ran_at` was reported already
         self._ran_at = now
         if now - since > STALL_SECONDS:
             self._core.stalled(since, now)

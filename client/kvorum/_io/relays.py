@@ -4,7 +4,8 @@ A relay costs two TLS handshakes and cannot help with a dead member. It is there
 the member accepts no TCP connection, and one of these conditions holds:
 
 * The client is *outside* the cluster's network: at most one other member accepts connections.
-* The member is *required*: a failover would be over, but no other node can serve its groups.
+* The member is *required*: after the time that a failover takes, the other nodes still name it as a
+  leader, or no replica of one of its groups is reachable.
 * The call is administrative, so it is addressed to this very member.
 """
 
@@ -27,9 +28,11 @@ from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, accepts_conn
 HEAD_START_SECONDS = 0.15
 """How long the direct connection, and then the probes of other members, may delay a relay."""
 ATTEMPTS = 3
-"""A load balancer may choose a dead node for some connections."""
+"""The attempts to open a relay, because a load balancer may choose a dead node for some of them."""
 HEDGE_SECONDS_MIN = 0.5
-"""The shortest wait before another attempt joins one that may have reached a stalled node."""
+"""The shortest wait for an attempt to open a relay before another one starts concurrently. The
+first attempt may have reached a stalled node.
+"""
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.25, 30.0
 """The bounds of the delay after a failed relay, and between checks for a direct route."""
 RELAYING_RETRY_SECONDS_MAX = 1.0
@@ -48,9 +51,13 @@ class Relays:
 
     def __init__(self) -> None:
         self._reachable: dict[str, float | None] = {}
-        """The addresses that accepted a connection, and since when each has been failing."""
+        """The addresses that have accepted a connection, and since when each has been failing. None
+        means that the address works.
+        """
         self._dialled_at: dict[str, float] = {}
-        """By address: the first attempt since the last TCP connection or failed relay."""
+        """By address: the time of the first attempt since the last TCP connection or failed
+        relay.
+        """
         self._retries: dict[str, tuple[float, float]] = {}
         """By address: when its relay last failed, and the delay before the next one."""
         self._opening_since: list[float] = []
@@ -58,6 +65,7 @@ class Relays:
         self._hedge_seconds: float | None = None
         """None until a relay has shown how long opening one takes."""
         self._is_relaying = False
+        """Whether the client is outside the cluster's network and depends on relays."""
 
     def reached(self, address: str) -> None:
         """Record that `address` accepted a TCP connection."""
@@ -94,7 +102,7 @@ class Relays:
     def _may_need_relay(self, address: str, method: str) -> bool:
         if self._is_outside(address):
             return True
-        if address not in self._dialled_at:
+        if address not in self._dialled_at:  # it has accepted a connection, or its relay failed
             return False
         return method not in STREAM_METHODS or self._is_required(address)
 
@@ -223,7 +231,7 @@ class Relays:
             try:
                 return await open_relay(dial, endpoint, address, method)
             except StreamBroken as broken:
-                if broken.status:
+                if broken.status:  # a node has rejected the request; the connection worked
                     raise
                 failure = StreamBroken(f"cannot be reached through {endpoint}: {broken}")
                 if endpoint in self._reachable:
@@ -243,7 +251,7 @@ class Relays:
                 response = await request(dial, address, "KV/Session", hello, TLS_SECONDS_MAX)
                 if ServerFrame.FromString(response).hello.cluster_id == self.dispatcher.cluster_id:
                     break
-            self._reachable.pop(address, None)  # another server has this address here
+            self._reachable.pop(address, None)  # on this network, it is another server
         self.reached(address)
         self._is_relaying = False
         await stream.close()

@@ -122,7 +122,8 @@ async def _traced_pages(
     """Yield `pages`, and record a span for the fetch of each."""
     is_first = True
     while True:
-        # The span is created afterwards, because reaching the end is usually not a request.
+        # The span is created after the fetch, because the last fetch usually only finds the end
+        # and sends no request. An empty scan still gets one span.
         started_at = time.time_ns()
         try:
             page = await anext(pages, None)
