@@ -15,14 +15,18 @@ from kvorum_proto.times import from_microseconds
 
 LAG_INTERVALS_MAX = 3
 LAG_GRACE_SECONDS = 60
-"""An archive may lag by `LAG_INTERVALS_MAX` intervals plus this time, as in KvorumArchiveLags."""
+"""An archive may lag by `LAG_INTERVALS_MAX` intervals plus this time, as in the alert rule
+KvorumArchiveLags.
+"""
 GAP_WARNING_SECONDS = 86_400
-"""An older gap is only a note, because it cannot be filled. KvorumArchiveGap uses the same age."""
+"""An older gap is only a note, because it cannot be filled. The alert rule KvorumArchiveGap uses
+the same age.
+"""
 
 
 async def record_archive(caller: Caller, report: RecordArchive) -> None:
     """Store `report` in the catalog."""
-    await caller.table("record_archive", None)
+    await caller.table("record_archive", None)  # connects, which reveals the feature level
     if caller.dispatcher.directory.level < ARCHIVE_REPORTS_LEVEL:
         # A node of release 0.5 rejects a command with the other fields.
         report = RecordArchive(time_us=report.time_us, interval_seconds=report.interval_seconds)

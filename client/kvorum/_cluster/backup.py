@@ -178,9 +178,10 @@ async def saving_backup(
 async def _run_with_restarts(
     new_backup: Callable[[], "_Backup"], file: BackupFile
 ) -> tuple["_Backup", BackupSummary]:
-    """Run a backup to `file`, and start it again if its node fails in the middle.
+    """Run a backup to `file`. If its node fails in the middle, start it again, provided that `file`
+    can be rewound and the caller has not chosen the node.
 
-    A node that meets corrupt data stops, and another one takes over its groups.
+    For example, a node that reads corrupt data stops, and another one takes over its groups.
     """
     # A compressing wrapper claims to be seekable, but cannot seek backwards.
     plain = io.FileIO | io.BufferedWriter | io.BufferedRandom | io.BytesIO
@@ -382,6 +383,7 @@ class _Backup:
     async def _open_all(
         self, endpoints: dict[int, str], stack: contextlib.AsyncExitStack
     ) -> list[_Opened]:
+        # The snapshot of a single group is consistent without a lock.
         if len(endpoints) == 1:
             ((group, endpoint),) = endpoints.items()
             return [await self._open_fresh(group, endpoint, stack)]

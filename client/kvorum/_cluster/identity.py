@@ -11,6 +11,7 @@ from kvorum_proto.auth_pb2 import WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.wire.stream import StreamBroken
 
 NODE_SECONDS_MIN = 1.0
+"""The shortest time that one node gets to respond, unless the deadline is earlier."""
 
 
 class IdentityMethods(KeyValue):
@@ -39,7 +40,7 @@ class IdentityMethods(KeyValue):
         caller = self._caller
         loop = asyncio.get_running_loop()
         deadline = loop.time() + caller.seconds(timeout)
-        caller.connections.pump()
+        caller.connections.pump()  # raises if the client is closed
         query = WhoAmIRequest()
         login = caller.environment.login
         if login is not None and login.password is not None:

@@ -15,7 +15,9 @@ NODE_REMEDIES = {
 
 
 def fullest(cluster: ClusterStatus) -> tuple[LimitUsage, ...]:
-    """Return each limit where its use is highest: the cluster's by name, then the nodes'."""
+    """Return, for each limit, the report with the highest use. The limits of the cluster come
+    first, then those of the nodes, each sorted by name.
+    """
     reports = [usage for node in cluster.nodes for usage in node.limits]
     # The last report of each name wins: the fullest, and among equals the one with the lowest
     # limit. Group 0 marks a node that leads no partition, whose report is only a fallback.

@@ -353,6 +353,7 @@ class MemberMethods(KeyValue):
 
 
 async def _await_limits(caller: Caller, wanted: Mapping[str, int], deadline: float) -> None:
+    """Wait until the leader of every partition reports at least the `wanted` limits."""
     table = await caller.table("raise_limits", None)
     has_leaders = partial(_status.has_leaders, table.groups)
     while (seconds := deadline - asyncio.get_running_loop().time()) > 0:
@@ -381,7 +382,7 @@ async def _member(client: MemberMethods, name: str, timeout: Duration | None) ->
 
 
 async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: Duration | None) -> T_co:
-    await caller.table("members", timeout)
+    await caller.table("members", timeout)  # waits for the first connection
     query = Query()
     query.members.SetInParent()
     route = caller.dispatcher.route(CATALOG_GROUP)
@@ -389,7 +390,7 @@ async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: Durati
 
 
 async def _change(caller: Caller, submission: Submission, timeout: Duration | None) -> None:
-    await caller.table("members", timeout)
+    await caller.table("members", timeout)  # waits for the first connection
     batch = CommandBatch(submissions=[submission])
     route = caller.dispatcher.route(CATALOG_GROUP)
     done = replace(DONE, request=submission.WhichOneof("command") or "")

@@ -165,7 +165,7 @@ class ClusterMethods(KeyValue):
             member = (await kv.members())[0]
             assert (await kv.status(member.address)).name == member.name
         """
-        self._caller.connections.pump()
+        self._caller.connections.pump()  # raises if the client is closed
         seconds = self._caller.seconds(timeout or None)
         return await _status.node_status(
             self._caller.environment.dial, parse_address(endpoint), seconds
@@ -247,7 +247,7 @@ class ClusterMethods(KeyValue):
             assert not any(result.differs for result in results)
         """
         seconds = self._caller.seconds(timeout or None)
-        await self._caller.table("compare_states", None)
+        await self._caller.table("compare_states", None)  # connects, to learn the cluster id
         return await _status.compare_states(
             self._caller.environment.dial,
             await self._caller.connections.addresses(),

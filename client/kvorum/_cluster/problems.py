@@ -87,7 +87,8 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
         cluster: The result of `AsyncClient.cluster_status`.
 
     Returns:
-        The number of failures, and a sentence that states it.
+        The number of failures, and a sentence that states it. The number is None if writes to a
+        group are already unavailable.
 
     Example::
 
@@ -108,7 +109,8 @@ def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
             unavailable.append(group)
             continue
         spares.append(max(0, len(set(state.alive) - stalled) - state.needed))
-        # Only the leader's number covers broken links and both halves of a joint configuration.
+        # Only the leader's own count includes broken links and both halves of a joint
+        # configuration.
         if leader.spare_voters is not None:
             spares.append(leader.spare_voters)
     if unavailable or not spares:
@@ -161,6 +163,7 @@ def _of_members(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
                 f"{member.name} does not answer{_since(member, cluster.nodes)}: {reason}",
                 f"start it again{replace if can_replace else ''}",
             )
+    # The remaining endpoints belong to no member that was reported above.
     for reason in reasons.values():
         yield Problem("warning", reason, "")
 
@@ -229,6 +232,7 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
             continue
         if leader is None:
             leaderless[state].append(group)
+        # A group whose voters all respond is not reported, even if it tolerates no failure.
         elif len(state.alive) <= state.needed and state.alive != state.names:
             fragile[state].append(group)
     if groups := _missing_partitions(cluster):
@@ -346,7 +350,7 @@ def _of_zones(cluster: ClusterStatus) -> Iterator[Problem]:
         spare = len(voters) - max(newest.write_quorum, newest.election_quorum)
         for zone in zones:
             inside = [voter for voter in voters if voter in members and members[voter].zone == zone]
-            if zone and len(inside) > spare:
+            if zone and len(inside) > spare:  # "" means that a member has no zone
                 risky[zone].append(group)
     for zone, groups in sorted(risky.items()):
         yield Problem(

@@ -50,6 +50,7 @@ def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
         for risk in risks_of(await kv.cluster_status(activity=True), time.time()):
             print(risk.severity, risk.text, risk.remedy)
     """
+    # Release 0.1 does not report this field.
     nodes = [node for node in cluster.nodes if node.election_timeout_ms]
     return (
         *(problem for node in nodes for problem in _of_node(node)),
@@ -258,7 +259,7 @@ def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
         )
         return
     text = "no node has a record of a complete backup"
-    if oldest:
+    if oldest:  # 0 if a partition was never backed up
         text = f"the last complete backup is {(now - oldest) / DAY_SECONDS:.0f} days old"
     remedy = "run 'kvorum backup follow ARCHIVE' as a service, with the archive off the nodes"
     yield Problem("warning", text, remedy)

@@ -197,7 +197,7 @@ def endpoint_of(node: NodeStatus) -> str:
     """Return the endpoint for further calls to `node`.
 
     An endpoint other than the node's own address may be a load balancer, so it is pinned to the
-    member.
+    member. That is unnecessary with a single member, and impossible below `RELAY_LEVEL`.
     """
     own = next((member.address for member in node.members if member.identity == node.identity), "")
     if own in ("", node.endpoint) or len(node.members) == 1 or node.level < RELAY_LEVEL:
@@ -241,7 +241,8 @@ async def cluster_status(
             pending = [call for call in calls.values() if not call.done()]
             if not pending:
                 break
-            # Without a cluster ID, the order of `endpoints` decides, not the fastest response.
+            # Without a cluster ID, wait for all endpoints. Their order must decide which cluster is
+            # meant, not the fastest response.
             is_eager = until is not None and bool(cluster_id or status.nodes)
             when = asyncio.FIRST_COMPLETED if is_eager else asyncio.ALL_COMPLETED
             await asyncio.wait(pending, return_when=when)
@@ -301,9 +302,12 @@ async def compare_states(
     later index reflects the state after this call started.
     """
     requested: set[tuple[int, int, int]] = set()
-    """The group, term and index of the latest result at each request that a leader received."""
+    """For each request that a leader received: the group, the term, and the log index of the result
+    that the leader reported at that time.
+    """
     found: dict[int, StateComparison] = {}
     wait_until: dict[int, float] = {}
+    """By group: until when to wait for a running replica that the result does not include yet."""
     while True:
         status = await cluster_status(dial, endpoints, timeout, cluster_id)
         leaders = _leaders(status)
@@ -318,7 +322,8 @@ async def compare_states(
                 until = wait_until.setdefault(group, min(deadline, loop.time() + LATE_HASH_SECONDS))
                 if loop.time() < until and _awaits_late_hash(replica, status):
                     is_waiting = True
-            # A check that was already in the log absorbs the request, so its result causes a retry.
+            # A leader ignores the request while an earlier comparison runs. The result of that
+            # comparison is too old, but it changes `attempt`, so the request is sent again.
             attempt = (group, replica.term, _finding_index(replica))
             if group not in found and attempt not in requested:
                 to_query.setdefault(endpoint, set()).add(attempt)
@@ -354,6 +359,7 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> bool
 
 def _finding_index(replica: GroupStatus) -> int:
     """Return the log index of the last comparison that `replica` reports, or 0 if none."""
+    # The result has the form "entry 42: ...".
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0
 

@@ -27,6 +27,7 @@ from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum_proto.threads import in_thread
 
+# Maps each user's name to the number by which leases record their owner.
 _NUMBERS: Decoder[dict[str, int]] = Decoder(
     "users", lambda result: {user.name: user.number for user in result.users.users}
 )
@@ -54,7 +55,7 @@ class UserMethods(KeyValue):
             assert "readers" in [role.name for role in (await kv.accounts()).roles]
         """
         caller = self._caller
-        await caller.table("accounts", timeout)
+        await caller.table("accounts", timeout)  # waits for the first connection
         query = Query()
         query.users.SetInParent()
         return await caller.query(caller.dispatcher.route(CATALOG_GROUP), query, ACCOUNTS, timeout)
@@ -146,7 +147,7 @@ class UserMethods(KeyValue):
         """
         caller = self._caller
         query = Query()
-        await caller.table("accounts", timeout)
+        await caller.table("accounts", timeout)  # waits for the first connection
         query.users.SetInParent()
         numbers = await caller.query(
             caller.dispatcher.route(CATALOG_GROUP), query, _NUMBERS, timeout
