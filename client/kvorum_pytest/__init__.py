@@ -55,7 +55,8 @@ class _Redirect:
             until_exit.enter_context(_variables_for(self.node, keep_namespace=True))
             redirect_new_clients(endpoints)
 
-        # The redirect ends with the session, because the caller of `pytest.main` may continue.
+        # The redirect ends with the session, because the caller of `pytest.main` may continue. It
+        # is restored at exit, for the exit handlers that the application has registered by now.
         stack.callback(atexit.register, redirect_exit_handlers)
 
     @pytest.fixture(autouse=True)
@@ -231,7 +232,9 @@ def _use_in_test(request: pytest.FixtureRequest, cluster: Cluster) -> Iterator[N
 
 @contextmanager
 def _variables_for(cluster: Cluster, *, keep_namespace: bool) -> Iterator[None]:
-    """Set KVORUM_ENDPOINTS to the addresses of `cluster`, and unset other KVORUM_* variables."""
+    """Set KVORUM_ENDPOINTS to the addresses of `cluster`, and unset the other KVORUM_* variables.
+    With `keep_namespace`, KVORUM_NAMESPACE stays set.
+    """
     with pytest.MonkeyPatch.context() as environment:
         for name in [name for name in os.environ if name.startswith("KVORUM_")]:
             if not (keep_namespace and name == "KVORUM_NAMESPACE"):

@@ -32,7 +32,7 @@ def watchdog(directory: Path) -> Iterator[int]:
         try:
             yield process.pid
         finally:
-            # The whole group, because the nodes of a cluster that was never closed still run.
+            # Kill the whole group, because the nodes of a cluster that was never closed still run.
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(process.pid, signal.SIGKILL)
 
@@ -41,7 +41,8 @@ def _clean_up_after(parent: int, directory: str) -> None:
     """Wait until `parent` exits, then kill this process group and delete `directory`."""
     # When the parent dies, the kernel sends SIGHUP to the group if a node in it is paused.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    # The pipe alone is not enough, because a forked child of the parent may keep it open.
+    # Standard input is a pipe that ends when the parent exits. That alone is not enough, because a
+    # forked child of the parent may keep the pipe open.
     while os.getppid() == parent:
         if select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
             break
