@@ -106,10 +106,11 @@ class Blocking(Generic[A_co]):
     ) -> Callable[[], T]:
         """Return a call of the async object's `method`, for the event loop's thread."""
         call = functools.partial(method, self._original, *args, **kwargs)
+        # Only the methods of locks and calls with `holding=` need to know their caller.
         if not self._has_owner and "holding" not in kwargs:
             return call
         # The loop's thread cannot see the caller's stack, and gets only a copy of its context.
-        # Recording the owner first means that no signal can leave a hold unrecorded.
+        # The owner is recorded before the acquisition, so no signal can leave a hold unrecorded.
         owner = Owner()
         if acquires:
             owner.record()
@@ -221,12 +222,13 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
                 try:
                     # This must be the first call, as in `LoopThread.run`.
                     self._thread.posted.put(pending.begin)
-                    with suppress(KvorumError, RuntimeError):  # the same error as above
+                    with suppress(KvorumError, RuntimeError):  # `failure` is raised instead
                         self._thread.wait(pending)
                 finally:
                     self._thread.wake()
             has_error = any(isinstance(given, BaseException) for given in args)
-            # The error of the `with` block is more informative than ClientClosed.
+            # `__exit__` received the error of its `with` block, which is more informative than
+            # ClientClosed. Returning None lets that error propagate.
             if has_error and isinstance(failure, ClientClosed):
                 return cast("T", None)
             raise
@@ -328,6 +330,7 @@ class _Block:
         self.has_entered = False
         self.has_left = False
         self.dropped: weakref.ref[Any] | None = None
+        """Keeps alive the weak reference whose callback exits the block (see `_Exit`)."""
 
 
 _entering = threading.local()

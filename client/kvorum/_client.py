@@ -72,7 +72,8 @@ class _ClusterAddress:
     tls: Tls | None = None
 
 
-# `Optimistic.update` records the span of `update`. The other excluded methods are not requests.
+# None excludes a method from tracing. `Optimistic.update` records the span of `update`, and the
+# other excluded methods are not requests.
 @traced(
     "",
     "_caller",
@@ -109,7 +110,8 @@ class AsyncClient(
 
     Keys and values are `bytes` or `str` (encoded as UTF-8), and are returned as `bytes`; `typed`
     converts values to other types. Durations are in seconds, or a `timedelta`. Every call
-    ends within about 50 ms of its deadline and can be cancelled at any time.
+    ends within about 50 ms of its deadline and can be cancelled at any time. If the event loop is
+    blocked, the deadlines of pending requests are postponed by that time.
 
     Each method lists only its specific errors. Any call may also raise `Unavailable` (including
     `Busy` and `DiskFull`), `DeadlineExceeded`, `Unauthenticated`, `PermissionDenied`,
@@ -243,7 +245,7 @@ class AsyncClient(
         return copy
 
     async def __aenter__(self) -> Self:
-        self._caller.connections.pump()
+        self._caller.connections.pump()  # binds the client to this loop, or raises if it is closed
         return self
 
     async def __aexit__(
@@ -257,7 +259,7 @@ class AsyncClient(
     async def close(self) -> None:
         """Close the client's sessions and connections. Idempotent.
 
-        This takes at most about half a second. Pending calls raise `ClientClosed`, or
+        This takes at most about a second. Pending calls raise `ClientClosed`, or
         `UnknownOutcome` if they are writes in flight.
 
         Example::

@@ -2,7 +2,8 @@
 
 `UnknownOutcome` means that a write may or may not have been applied. Any other error means that the
 request changed nothing. The exceptions are `put_many`, `delete_range` and a large `revert`, which
-consist of independent writes: if one is rejected, others may have succeeded.
+consist of independent writes: if one is rejected, others may have succeeded. Likewise, `compact`
+with `reclaim` can fail after it has discarded the history.
 
 Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE, WINDOW_EXCEEDED) and
 leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the caller only as
@@ -41,7 +42,9 @@ class Unavailable(KvorumError):
 
 
 class Busy(Unavailable):
-    """The cluster was shedding load until the deadline. Send fewer requests or retry later."""
+    """The cluster was shedding load until the deadline, or the client has too many pending calls or
+    open watches. Send fewer requests or retry later.
+    """
 
 
 class DiskFull(Unavailable):

@@ -23,7 +23,8 @@ def is_interrupt(error: BaseException) -> bool:
             continue
         seen.add(id(current))
         frames = [frame for frame, _ in walk_tb(current.__traceback__)]
-        # The first frame has caught the exception. If it is a handler, it was not interrupted.
+        # Skip the first frame, which has caught the exception. A signal handler that catches an
+        # error of its own has not been interrupted.
         if _has_signal_handler(frames[1:]):
             return True
         if isinstance(current, ExceptionGroup):

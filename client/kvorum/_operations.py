@@ -166,7 +166,8 @@ def glob_of(
     ends = [end for end in (range_end, prefix_end(stem)) if end != TO_THE_END]
     first = max(key, stem)
     if ends and min(ends) <= first:
-        # No key can match. Keep the request valid, and let the test reject the only key.
+        # No key can match, but a request needs a valid range. Return a range of one key, and a test
+        # that rejects every key.
         return key, key + b"\x00", lambda name: False
     match = re.compile(fnmatch.translate(encoded.decode(errors="surrogateescape"))).match
     return (
@@ -177,7 +178,8 @@ def glob_of(
 
 
 def check_everything(key: bytes, range_end: bytes, everything: bool) -> str | None:
-    """Return a warning if a range covers all keys without `everything`, as after an unset variable.
+    """Return a warning if a range covers all keys although `everything` is false. The usual cause
+    is a prefix that comes from an unset variable.
     Raise `InvalidRequest` if `everything` is combined with a narrower range.
     """
     covers_all = (key, range_end) == (FIRST_KEY, TO_THE_END)
@@ -467,7 +469,7 @@ def as_delay_ms(delay: Duration, name: str = "delay") -> int:
     if isinstance(given, datetime):
         raise TypeError(f"{name} is a time; give a number of seconds or a timedelta")
     seconds = as_seconds(delay)
-    if not seconds <= DELAY_SECONDS_MAX:
+    if not seconds <= DELAY_SECONDS_MAX:  # also rejects NaN
         raise InvalidRequest(f"{name} is {seconds}; it must be a duration of at most ten years")
     return math.ceil(max(seconds, 0) * 1000)
 
@@ -519,7 +521,8 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
             target.delete.previous = operation.previous
         case DeleteRange():
             key, end = range_of(operation.start, operation.end, operation.prefix)
-            check_everything(key, end, operation.everything)  # the constructor has warned
+            # This raises for contradictory arguments. The constructor has issued the warning.
+            check_everything(key, end, operation.everything)
             target.delete_range.key, target.delete_range.range_end = key, end
             target.delete_range.previous = operation.previous
             target.delete_range.atomic = True

@@ -77,7 +77,7 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
     @property
     def reloads(self) -> int:
         """How often the view had to read all its keys again, because the cluster had compacted
-        changes that it had not received yet.
+        changes that the view had not received yet.
         """
         return self._view.reloads
 
@@ -134,6 +134,7 @@ class BlockingTypedView(Reopening[TypedView[T]], Mapping[bytes, TypedItem[T]]):
         self._original._view._is_closed = True
 
     def __getitem__(self, key: Bytes) -> TypedItem[T]:
+        # A key from `keys()` carries the item of that snapshot.
         if isinstance(key, KeyWithItem):
             return self._state()._original._typed(key.item)
         return self._state()._original[key]

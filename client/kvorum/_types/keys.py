@@ -77,7 +77,7 @@ class Item:
 class Event:
     """A put or delete reported by a watch or by `AsyncClient.history`.
 
-    Returned by both; users do not construct it.
+    Returned by watches and by `AsyncClient.history`; users do not construct it.
 
     Attributes:
         kind: `"put"` or `"delete"`.
@@ -139,7 +139,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True)
 class LevelEntry:
-    """A key, or the common prefix of several keys, in a listing of one level of keys.
+    """A key, or the common prefix of deeper keys, in a listing of one level of keys.
 
     Returned by `AsyncClient.list_level`; users do not construct it.
 
@@ -153,7 +153,7 @@ class LevelEntry:
 
     @property
     def is_prefix(self) -> bool:
-        """Whether this entry is a prefix of several keys, like a subdirectory."""
+        """Whether this entry is a prefix of one or more keys, like a subdirectory."""
         return self.item is None
 
 

@@ -14,11 +14,11 @@ class ArchiveStatus:
     Part of `NodeStatus`; users do not construct it.
 
     Attributes:
-        location: The absolute path or the URL. Empty below feature level 8, and for a follower of
-            release 0.5. Such a follower reports neither damage nor gaps.
+        location: The absolute path or the URL. Empty below feature level 8, or if the command is of
+            release 0.5. In both cases, neither damage nor gaps are reported.
         lag_seconds: The age of the newest saved state.
-        interval_seconds: The follower's `--interval`.
-        damage: The last missing or corrupt object that a follower found within the retention.
+        interval_seconds: The command's `--interval`.
+        damage: The last missing or corrupt object that the command found within the retention.
         gap_start: The Unix time at which the last gap within the retention starts; 0 without a gap.
         gap_end: The Unix time at which that gap ends.
     """
