@@ -11,7 +11,7 @@ from kvorum._errors import InvalidRequest
 from kvorum._io.channel import Dialled, LookUp, Transport
 from kvorum._io.green import GRPC_NEEDS_THREADS, has_green_threads
 from kvorum._io.login import LoggedIn, Login
-from kvorum._io.relays import Relays
+from kvorum._io.relays import ATTEMPTS, Relays
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import (
     WRONG_HOST,
@@ -19,6 +19,7 @@ from kvorum_proto.net.tls import (
     TlsError,
     TlsFiles,
 )
+from kvorum_proto.wire.relay import RELAY
 from kvorum_proto.wire.stream import StreamBroken, dial
 
 Path: TypeAlias = str | os.PathLike[str]
@@ -75,7 +76,8 @@ class Connector:
     async def _open_as_user(self, address: str, method: str) -> Dialled:
         if self._login is None:
             return await self._open(address, method)
-        token = await self._login.token(address, self._open)
+        # Hedged attempts to open a relay must not all wait for the same stalled login.
+        token = await self._login.token(address, self._open, ATTEMPTS if method == RELAY else 1)
         stream = await self._open(address, method, token)
         return LoggedIn(stream, partial(self._login.discard_token, token))
 

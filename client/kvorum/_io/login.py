@@ -49,8 +49,8 @@ LOGIN_SECONDS_MAX = 15.0
 clients again, and each retry would add a TLS handshake.
 """
 OTHER_LOGIN_SECONDS_MAX = 0.5
-"""How long a new connection waits for a login in flight at another node before it starts its own. A
-node can verify a few passwords in this time.
+"""How long a new connection waits for another login in flight before it starts its own. A node
+can verify a few passwords in this time.
 """
 RENEWAL_SECONDS_MIN = 1.0
 """A token is not renewed in the background if the renewal would be due sooner than this."""
@@ -82,9 +82,9 @@ class Login:
         """Whether a login is expected to return a token. False if the client has no password, or if
         the last login showed that the node issues no tokens.
         """
-        self._logins: dict[str, asyncio.Task[str | None]] = {}
-        """The login tasks, by node address. Several can run concurrently if a node is slow to
-        respond. The first task that gets a token cancels the others.
+        self._logins: dict[asyncio.Task[str | None], str] = {}
+        """The login tasks and their addresses, oldest first. Several can run concurrently if a node
+        is slow to respond. The first task that gets a token cancels the others.
         """
         self._dials: dict[str, DialPlain] = {}
         """The addresses at which to renew the token, least recently used first."""
@@ -96,9 +96,12 @@ class Login:
         given = self._token if self._ends_at == float("inf") else ""
         return Login(self.user, self.password, given, self._password_file)
 
-    async def token(self, address: str, dial: DialPlain) -> str:
+    async def token(self, address: str, dial: DialPlain, logins_max: int = 1) -> str:
         """Return the credentials for a connection to `address`. Log in first if the client has no
         valid token, and raise StreamBroken if that fails.
+
+        If a login at `address` is slow, start another, up to `logins_max`. This helps if `address`
+        is a load balancer, which may have chosen a stalled node.
         """
         self._dials.pop(address, None)
         self._dials[address] = dial
@@ -107,7 +110,8 @@ class Login:
         wait_until = asyncio.get_running_loop().time() + OTHER_LOGIN_SECONDS_MAX
         while boot_time() >= self._ends_at:
             try:
-                if (claim := await self._await_login(address, dial, wait_until)) is not None:
+                claim = await self._await_login(address, dial, wait_until, logins_max)
+                if claim is not None:
                     return claim
             except StreamBroken:
                 if boot_time() >= self._ends_at:  # no concurrent login has succeeded
@@ -117,7 +121,7 @@ class Login:
     async def close(self) -> None:
         """Stop renewing the token, and cancel the logins in flight."""
         self._is_closed = True
-        tasks: list[asyncio.Task[str | None]] = list(self._logins_in_flight().values())
+        tasks: list[asyncio.Task[str | None]] = list(self._logins_in_flight())
         # uvloop's timers are not instances of `asyncio.TimerHandle`.
         if self._renewal is not None and not isinstance(self._renewal, asyncio.Task):
             self._renewal.cancel()
@@ -154,44 +158,51 @@ class Login:
                 return
         self._schedule_renewal()
 
-    async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
+    async def _await_login(
+        self, address: str, dial: DialPlain, wait_until: float, logins_max: int
+    ) -> str | None:
         """Wait for a login attempt at any node to finish. If necessary, first start one at
         `address`.
 
-        Normally return None; the caller must then check whether the client has a token. If the
-        login at `address` finishes without a token, for example because auth is disabled, return
-        the credentials string from `_log_in`.
+        Normally return None; the caller must then check whether the client has a token. If a login
+        at `address` finishes without a token, for example because auth is disabled, return the
+        credentials string from `_log_in`.
 
-        Raise `StreamBroken` if the login at `address` failed, or if any node rejected the password.
+        Raise `StreamBroken` if a login at `address` failed, or if any node rejected the password.
         """
         logins = self._logins_in_flight()
+        own = [task for task in logins if logins[task] == address]
         wait_seconds = wait_until - asyncio.get_running_loop().time()
-        # Concurrent connections share their logins, because a token from one node is valid at all
-        # nodes. Until the event loop time `wait_until`, rely on a login in flight at another node.
-        # Do not rely on it if no token is expected, for example because auth is disabled.
-        if address not in logins and (not logins or wait_seconds <= 0 or not self._expects_token):
-            logins[address] = asyncio.ensure_future(self._log_in(address, dial))
-            logins[address].add_done_callback(_retrieve)  # the waiter may have been cancelled
-        own = logins.get(address)
+        # Concurrent connections share their logins until the event loop time `wait_until`. A login
+        # at another node helps only if it returns a token, which is valid at all nodes.
+        may_share = bool(logins if self._expects_token else own) and wait_seconds > 0
+        may_start = len(own) < logins_max
+        if may_start and not may_share:
+            own.append(asyncio.ensure_future(self._log_in(address, dial)))
+            own[-1].add_done_callback(_retrieve)  # the waiter may have been cancelled
+            logins[own[-1]] = address
         ended, _ = await asyncio.wait(
-            set(logins.values()),
-            timeout=wait_seconds if own is None else None,
+            set(logins),
+            timeout=wait_seconds if may_start and may_share else None,
             return_when=asyncio.FIRST_COMPLETED,
         )
         for task in ended:
             error = None if task.cancelled() else task.exception()
-            if error is not None and (task is own or _is_about_password(error)):
+            if error is not None and (task in own or _is_about_password(error)):
                 raise error
-        if own is None or not own.done() or own.cancelled():
-            return None
-        return own.result()
+        for position, task in enumerate(own):
+            if task in ended and not task.cancelled():
+                for stalled in own[:position]:
+                    stalled.cancel()
+                return task.result()
+        return None
 
-    def _logins_in_flight(self) -> dict[str, "asyncio.Task[str | None]"]:
-        """Return the unfinished login tasks of the running event loop, by node address."""
+    def _logins_in_flight(self) -> dict["asyncio.Task[str | None]", str]:
+        """Return the unfinished login tasks of the running event loop, with their addresses."""
         loop = asyncio.get_running_loop()
         self._logins = {
-            address: task
-            for address, task in self._logins.items()
+            task: address
+            for task, address in self._logins.items()
             if not task.done() and task.get_loop() is loop
         }
         return self._logins
@@ -231,7 +242,7 @@ class Login:
         self._expects_token = True
         self._ends_at = boot_time() + response.seconds
         self._schedule_renewal()
-        for task in self._logins_in_flight().values():
+        for task in self._logins_in_flight():
             if task is not asyncio.current_task():
                 task.cancel()
         return None
@@ -297,20 +308,28 @@ class LoggedIn:
     def __init__(self, stream: Dialled, discard_token: Callable[[], bool]) -> None:
         self.wrapped = stream
         self._discard_token = discard_token
-        self.write = stream.write
         self.close = stream.close
 
     async def read(self) -> bytes | None:
         try:
             return await self.wrapped.read()
         except StreamBroken as broken:
-            is_about_token = broken.status == UNAUTHENTICATED and not _is_about_password(broken)
-            if is_about_token and self._discard_token():
-                # The node rejected the token, but a new login is possible. Drop the UNAUTHENTICATED
-                # status, which could fail the pending requests. Without it, the client just
-                # reconnects and logs in again.
-                raise StreamBroken(str(broken)) from None
-            raise
+            raise self._failure(broken) from None
+
+    async def write(self, frame: bytes, /) -> None:
+        try:
+            await self.wrapped.write(frame)
+        except StreamBroken as broken:
+            raise self._failure(broken) from None
+
+    def _failure(self, broken: StreamBroken) -> StreamBroken:
+        is_about_token = broken.status == UNAUTHENTICATED and not _is_about_password(broken)
+        if is_about_token and self._discard_token():
+            # The node rejected the token, but a new login is possible. Drop the UNAUTHENTICATED
+            # status, which could fail the pending requests. Without it, the client just reconnects
+            # and logs in again.
+            return StreamBroken(str(broken))
+        return broken
 
 
 def login_of(

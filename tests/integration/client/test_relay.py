@@ -18,6 +18,7 @@ from kvorum._cluster.status import endpoint_of, node_status
 from kvorum._io.channel import open_relay, request
 from kvorum._io.relays import FAILOVER_SECONDS, Relays
 from kvorum_cli.main import run
+from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.peer_pb2 import RelayedCall
@@ -173,12 +174,21 @@ async def test_watch_reaches_the_only_replica_through_another_member(
             assert {(await anext(watch)).key.decode() for _ in KEYS} == set(KEYS)
 
 
+@pytest.mark.parametrize("credentials", ["certificate", "certificate and user", "expired token"])
 async def test_stalled_node_behind_a_balancer_does_not_block_a_relay(
-    guarded: GuardedCluster,
+    guarded: GuardedCluster, credentials: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    options: dict[str, Any] = {"tls": certificate(guarded, "root")}
+    if credentials != "certificate":
+        options |= {
+            "user": "root",
+            "password": PASSWORD if credentials == "expired token" else None,
+        }
     with Balancer(guarded.nodes[:1]) as balancer, hidden():
-        async with connect(balancer.address, tls=certificate(guarded, "root")) as kv:
-            await kv.status(guarded.nodes[1].address)
+        async with connect(balancer.address, **options) as kv:
+            for _ in range(2):  # the delay before hedging should not include the first login
+                await kv.status(guarded.nodes[1].address)
+            monkeypatch.setattr("kvorum._io.login.boot_time", lambda: boot_time() + 86_400)
             balancer.stalls = 1
             status = await kv.status(guarded.nodes[1].address, timeout=TLS_SECONDS_MAX - 1)
             assert (status.name, balancer.stalls) == ("n2", 0)

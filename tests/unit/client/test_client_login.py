@@ -77,6 +77,21 @@ async def test_invalidated_token_breaks_one_stream_then_is_replaced() -> None:
     assert await connect(node, login) == b"hello"
 
 
+async def test_token_rejected_before_the_first_write_is_replaced() -> None:
+    class Rejected(FakeStream):
+        async def write(self, frame: bytes) -> None:
+            await self.read()
+
+    node, login = Node(), Login("ann", "correct horse")
+    token = await login.token("n1:7400", node.dial)
+    node.logins += 1
+    stream = LoggedIn(Rejected(node, "KV/Session", token), partial(login.discard_token, token))
+    with pytest.raises(StreamBroken) as broken:
+        await stream.write(b"hello")
+    assert broken.value.status == "", "the error must be retryable"
+    assert await connect(node, login) == b"hello"
+
+
 async def test_reconnect_with_a_valid_token_does_not_log_in(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -188,6 +203,17 @@ async def test_hanging_login_does_not_block_other_connections() -> None:
     nodes, login = Nodes(), Login("ann", "correct horse")
     assert await nodes.tokens(login, "hanging", "n2") == ["t1", "t1"]
     assert nodes.dialled == ["hanging", "n2"]
+
+
+@pytest.mark.parametrize("logins_max", [1, 3])
+async def test_slow_logins_at_one_address_are_limited(
+    logins_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "OTHER_LOGIN_SECONDS_MAX", 0)
+    nodes, login = Nodes(), Login("ann", "correct horse")
+    hanging = (login.token("hanging", nodes.dial, logins_max) for _ in range(5))
+    assert await asyncio.gather(*hanging, login.token("n2", nodes.dial)) == ["t1"] * 6
+    assert nodes.dialled == ["hanging"] * logins_max + ["n2"]
 
 
 async def test_claim_is_sent_only_to_nodes_that_accept_one() -> None:
