@@ -21,6 +21,7 @@ WORKLOADS = (
     "cleanup",
     "fleet",
     "new keys",
+    "relayed",
     *(f"{api} leases" for api in APIS),
 )
 """The workloads that verify their own results and record each round as a Note."""

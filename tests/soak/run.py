@@ -13,6 +13,7 @@ from pathlib import Path
 
 from tests.chaos.records import Record
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, forking_nodes, python_path
+from tests.kit.tunnel import Balancer
 from tests.simulator.checks.checkers import require
 from tests.soak.cluster import SoakCluster, measure_descriptors, measure_process
 from tests.soak.evidence import Note, Recorder, Sample, path_of
@@ -43,7 +44,11 @@ SCHEDULE: tuple[tuple[float, str, Callable[[SoakCluster], Awaitable[None]]], ...
 async def soak(directory: Path, seconds: float, size: str) -> None:
     """Run for at least `seconds`, and record the results and any failure in `directory`."""
     cluster = SoakCluster(directory, SIZES[size])
-    with Recorder(directory) as recorder, forking_nodes(process_group=0):
+    with (
+        Recorder(directory) as recorder,
+        forking_nodes(process_group=0),
+        Balancer(cluster.nodes) as balancer,
+    ):
         failures: list[str] = []
         try:
             cluster.start()
@@ -51,9 +56,11 @@ async def soak(directory: Path, seconds: float, size: str) -> None:
                 await cluster.ready()
                 async with (
                     _running("fleet", size, cluster, directory) as fleet,
+                    _running("relayed", size, cluster, directory, balancer.address) as relayed,
                     _running("load", size, cluster, directory) as load,
                 ):
-                    await _Run(cluster, load, fleet, recorder, directory, seconds).execute()
+                    clients = {"load": load, "fleet": fleet, "relayed": relayed}
+                    await _Run(cluster, clients, recorder, directory, seconds).execute()
                 if seconds >= 60 * TRENDS_MINUTES_MIN:
                     await cluster.expire_sessions()
                 for node in cluster.nodes:
@@ -80,11 +87,12 @@ def delete_node_data(directory: Path) -> None:
 
 @contextlib.asynccontextmanager
 async def _running(
-    name: str, size: str, cluster: SoakCluster, directory: Path
+    name: str, size: str, cluster: SoakCluster, directory: Path, balancer: str = ""
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     # A reissued certificate would be reloaded by all clients of the fleet, in one event loop.
     files = cluster.user_files
-    arguments = [size, cluster.endpoints, str(directory), files.ca, files.certificate, files.key]
+    endpoints = balancer or cluster.endpoints
+    arguments = [size, endpoints, str(directory), files.ca, files.certificate, files.key]
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("KVORUM_", "ETCDCTL_"))}
     with (directory / f"{name}.log").open("wb") as log:
         load = await asyncio.create_subprocess_exec(
@@ -98,11 +106,11 @@ async def _running(
     assert load.stdin is not None
     assert load.stdout is not None
     try:
-        require(bool(await load.stdout.readline()), f"the {name} did not start; see {log.name}")
+        require(bool(await load.stdout.readline()), f"{name}.py did not start; see {log.name}")
         yield load
         load.stdin.close()
         code = await asyncio.wait_for(load.wait(), 4 * WAIT_TIMEOUT_SECONDS)
-        require(code == 0, f"the {name} exited with code {code}; see {log.name}")
+        require(code == 0, f"{name}.py exited with code {code}; see {log.name}")
     finally:
         if load.returncode is None:
             os.killpg(load.pid, signal.SIGKILL)  # includes the Go watchers
@@ -113,14 +121,13 @@ class _Run:
     def __init__(
         self,
         cluster: SoakCluster,
-        load: asyncio.subprocess.Process,
-        fleet: asyncio.subprocess.Process,
+        clients: dict[str, asyncio.subprocess.Process],
         recorder: Recorder,
         directory: Path,
         seconds: float,
     ) -> None:
-        self._cluster, self._load, self._recorder = cluster, load, recorder
-        self._fleet, self._directory, self._seconds = fleet, directory, seconds
+        self._cluster, self._clients, self._recorder = cluster, clients, recorder
+        self._directory, self._seconds = directory, seconds
         self._begin_ns = time.monotonic_ns()
         self._is_disrupted = False
         self._memory: dict[str, float] = {}
@@ -151,16 +158,16 @@ class _Run:
 
     async def _sample(self) -> None:
         while True:
-            require(self._load.returncode is None, "the load exited unexpectedly; see load.log")
-            require(self._fleet.returncode is None, "the fleet exited unexpectedly; see fleet.log")
+            for name, client in self._clients.items():
+                require(client.returncode is None, f"{name}.py exited unexpectedly; see {name}.log")
             measured = {
-                "client": measure_process(self._load.pid),
-                "fleet": measure_process(self._fleet.pid),
+                "client": measure_process(self._clients["load"].pid),
+                "fleet": measure_process(self._clients["fleet"].pid),
                 "machine": {"load average": os.getloadavg()[0]},
             }
             if all(node.running for node in self._cluster.nodes):
                 pids = [node.pid for node in self._cluster.nodes]
-                measured["cluster"] = measure_descriptors(pids, self._fleet.pid)
+                measured["cluster"] = measure_descriptors(pids, self._clients["fleet"].pid)
             for node in list(self._cluster.nodes):
                 require(
                     node.running or self._is_disrupted or node not in self._cluster.nodes,

@@ -13,6 +13,7 @@ class Size:
     locks: int
     lock_seconds: float
     go_watchers: int
+    relayed_clients: int
     keys_per_second: int
     token_seconds: int
     settle_seconds: float
@@ -31,6 +32,7 @@ SIZES = {
         locks=200,
         lock_seconds=10,
         go_watchers=100,
+        relayed_clients=4,
         keys_per_second=1000,
         token_seconds=120,
         settle_seconds=40,
@@ -43,6 +45,7 @@ SIZES = {
         locks=2,
         lock_seconds=60,
         go_watchers=2,
+        relayed_clients=1,
         keys_per_second=100,
         token_seconds=20,
         settle_seconds=0,
