@@ -353,6 +353,9 @@ class Pump(Generic[Frame]):
             is_unauthenticated = broken.status == UNAUTHENTICATED
             if link.state is LinkState.READY and TOKEN_EXPIRED in reason:
                 link.unwanted = True  # not a failure, so log no warning
+                if not is_unauthenticated:
+                    # Later timeouts report this reason, and must not blame the token.
+                    reason = "was disconnected for a routine token renewal"
         except TimeoutError:
             reason = "did not complete the handshake in time"
         except (DecodeError, ProtocolViolation, InvalidRequest) as violation:

@@ -332,9 +332,8 @@ async def test_child_with_tls_and_dns_renews_its_own_token(tmp_path: Path) -> No
 async def test_token_expiry_is_not_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def has_reconnected() -> bool:
-        await kv.get("k")
-        return "connected to" in caplog.text
+    async def is_disconnected() -> bool:
+        return "routine token renewal" in kv._caller.dispatcher.describe()
 
     caplog.set_level("INFO", "kvorum")
     async with (
@@ -343,7 +342,9 @@ async def test_token_expiry_is_not_a_warning(
     ):
         await kv.get("k")
         caplog.clear()
-        await eventually(has_reconnected, "the first token has expired")
+        await eventually(is_disconnected, "the first token has expired")
+        await kv.get("k")
+    assert "connected to" in caplog.text
     assert "the token has expired" not in caplog.text
 
 
