@@ -117,7 +117,7 @@ $(PROTO_READY): requirements/proto.txt
 	@$(call find_python,$(PROTO_PYTHONS),13,The protobuf compiler of requirements/proto.txt has no \
 	  wheel for Python 3.13: make proto and make check need a Python 3.11 or 3.12.); \
 	$(call create_venv,$(PROTO_VENV))
-	@$(PROTO_VENV)/bin/python $(PIP_INSTALL) -r requirements/proto.txt
+	@$(PROTO_VENV)/bin/python $(PIP_INSTALL) --no-compile -r requirements/proto.txt
 	@touch $@
 
 # Installs a compiled kvorum with the oldest version of each dependency that pyproject.toml allows. The
@@ -131,7 +131,7 @@ $(OLDEST_READY): $(BUILT) $(SOURCES)
 	  *needs["optional-dependencies"]["server"], sep="\n")' | sed 's/>=/==/' > $(OLDEST_VENV)/oldest.txt
 	@grep -E '^(hypothesis|pytest|pytest-asyncio|pytest-timeout|mypy|setuptools|types-protobuf)==' \
 	  requirements/dev.txt >> $(OLDEST_VENV)/oldest.txt
-	@$(OLDEST_VENV)/bin/python $(PIP_INSTALL) -r $(OLDEST_VENV)/oldest.txt
+	@$(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-compile -r $(OLDEST_VENV)/oldest.txt
 	@site=$$(echo $(OLDEST_VENV)/lib/python3*/site-packages); \
 	if test -d $(VENV)/$${site#*/}; then mode=0; else mode=required; echo "Compiling kvorum into $(OLDEST_VENV) ..."; fi; \
 	KVORUM_COMPILE=$$mode $(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-deps --no-build-isolation --force-reinstall . && \
@@ -158,7 +158,7 @@ $(WHEELS_READY): requirements/wheels.txt
 $(DOCS_READY): requirements/docs.txt
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
 	$(call create_venv,$(DOCS_VENV))
-	@$(DOCS_VENV)/bin/python $(PIP_INSTALL) -r requirements/docs.txt
+	@$(DOCS_VENV)/bin/python $(PIP_INSTALL) --no-compile -r requirements/docs.txt
 	@touch $@
 
 # Patroni runs as an unprivileged user, who may be unable to read the interpreter of .venv.
@@ -237,8 +237,8 @@ compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simu
 	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" $(CORE_TESTS) $(ARGS)
 
 .PHONY: uncompiled
-uncompiled: $(INSTALLED) ## Run the tests of 'make test-medium' that 'make compiled' omits
-	@$(MAKE) --no-print-directory test-medium ARGS="$(addprefix --ignore=,$(CORE_TESTS)) $(ARGS)"
+uncompiled: $(INSTALLED) ## Run the tests of 'make test' and 'make test-medium' that 'make compiled' omits
+	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(addprefix --ignore=,$(CORE_TESTS)) $(ARGS)
 	@$(PYTEST) --numprocesses auto -m interpreted $$(grep -rl --include='*.py' mark.interpreted $(CORE_TESTS)) $(ARGS)
 
 .PHONY: oldest

@@ -15,6 +15,7 @@ import gc
 import os
 import re
 import signal
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 
@@ -65,8 +66,8 @@ LONGEST_FILES = (
 SPLIT_FILES = ("tests/integration/upgrades/test_rolling_upgrade.py",)
 """The files whose tests may run on different workers."""
 
-MUTANT_SHARES = 3
-"""If the variable MUTANT_COMMIT is a commit hash, it selects one of this many shares of mutants."""
+ROTATION_SHARES = 4
+"""If the variable ROTATION_COMMIT is a commit hash, it selects one share of the rotated cases."""
 
 STARTED_AT = pytest.StashKey[float]()
 
@@ -115,13 +116,13 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark the tests of the slow tier, unless they are `essential`.
 
-    Also select a share of the mutants, and move the longest files to the front.
+    Also select a share of the rotated cases, and move the longest files to the front.
     """
-    if commit := os.environ.get("MUTANT_COMMIT"):
-        mutants = [item for item in items if item.name.startswith("test_mutant_is_detected[")]
-        del mutants[int(commit, 16) % MUTANT_SHARES :: MUTANT_SHARES]
-        config.hook.pytest_deselected(items=mutants)
-        items[:] = [item for item in items if item not in mutants]
+    if commit := os.environ.get("ROTATION_COMMIT"):
+        omitted = list(_rotated(items))
+        del omitted[int(commit, 16) % ROTATION_SHARES :: ROTATION_SHARES]
+        config.hook.pytest_deselected(items=omitted)
+        items[:] = [item for item in items if item not in omitted]
     for item in items:
         if _is_slow(item) and not item.get_closest_marker("essential"):
             item.add_marker(pytest.mark.slow)
@@ -143,6 +144,17 @@ def pytest_runtest_makereport(
         target = item.config.rootpath / "build/test-logs" / re.sub(r"\W+", "-", item.nodeid)[-200:]
         report.sections += keep_logs(item.config._tmp_path_factory.getbasetemp(), since, target)
     return report
+
+
+def _rotated(items: list[pytest.Item]) -> Iterator[pytest.Item]:
+    """Yield the cases that are marked ``rotated``, except the first ``after`` of each test."""
+    cases = Counter[str]()
+    for item in items:
+        if marker := item.get_closest_marker("rotated"):
+            test = item.nodeid.partition("[")[0]
+            cases[test] += 1
+            if cases[test] > marker.kwargs.get("after", 0):
+                yield item
 
 
 def _is_slow(item: pytest.Item) -> bool:

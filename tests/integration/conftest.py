@@ -15,6 +15,7 @@ from tests.integration.support.released import RELEASES, Release, installed
 from tests.kit.cluster import Cluster, NodeProcess, reusable_cluster
 from tests.kit.fork_server import ForkServer
 from tests.kit.shell import Shell
+from tests.kit.tiers import rotated_after
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -57,9 +58,11 @@ def kvorum(cluster: Cluster, capsysbinary: pytest.CaptureFixture[bytes]) -> Shel
     return Shell(cluster.endpoints, capsysbinary)
 
 
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
+@pytest.fixture(
+    scope="module", params=rotated_after(1, RELEASES[::-1]), ids=lambda release: release.version
+)
 def release(request: pytest.FixtureRequest) -> Release:
-    """Run the test once for each earlier release."""
+    """Run the test once for each earlier release. CI always includes the newest."""
     assert isinstance(request.param, Release)
     return request.param
 

@@ -287,6 +287,7 @@ class Cluster:
                 if roles.get(group) == "leader":
                     found.append(node)
                     return True
+            await asyncio.sleep(0.1)  # each check opens connections, which would slow the election
             return False
 
         await eventually(has_leader, f"group {group} has a leader")

@@ -1,4 +1,4 @@
-"""Move some cases of a parametrized test to the slow tier."""
+"""Move some cases of a parametrized test to the slow tier, or let CI rotate them."""
 
 from collections.abc import Iterable
 
@@ -9,5 +9,13 @@ def slow_after(count: int, cases: Iterable[object]) -> list[object]:
     """Return `cases` as pytest parameters, with all but the first `count` marked as slow."""
     return [
         pytest.param(case, marks=[pytest.mark.slow] * (number >= count))
+        for number, case in enumerate(cases)
+    ]
+
+
+def rotated_after(count: int, cases: Iterable[object]) -> list[object]:
+    """Return `cases` as pytest parameters, with all but the first `count` marked as rotated."""
+    return [
+        pytest.param(case, marks=[pytest.mark.rotated] * (number >= count))
         for number, case in enumerate(cases)
     ]

@@ -22,7 +22,9 @@ pytestmark = pytest.mark.timeout(600)
 FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": (*range(21, 31), 7700902)}
 LONGEST_SEEDS = {1, 2, 6, 7, 10, 11, 17, 20, 22, 23, 24, 30, 7700902}
 SEEDS = [
-    pytest.param((seed, profile), marks=[pytest.mark.slow] * (seed in LONGEST_SEEDS))
+    pytest.param(
+        (seed, profile), marks=[pytest.mark.slow, pytest.mark.rotated] * (seed in LONGEST_SEEDS)
+    )
     for profile, seeds in FIXED_SEEDS.items()
     for seed in seeds
 ]
@@ -49,12 +51,13 @@ def test_a_seed_gives_the_same_run_twice() -> None:
     first, second = run_seed(11), run_seed(11)
     assert first.trace.lines == second.trace.lines
     assert first.trace.hash() == second.trace.hash()
-    assert first.trace.hash() != run_seed(12).trace.hash()
+    assert first.trace.hash() != run_seed(3).trace.hash()
 
 
 @pytest.mark.parametrize(
     "seed", [13, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (4, 6, 11, 20))]
 )
+@pytest.mark.rotated(after=2)
 def test_grpc_seed_violates_no_invariant(seed: int) -> None:
     report = run_scenario("grpc", seed)
     assert not report.failure, f"{report.details}\nreplay: {replay_command(seed, scenario='grpc')}"
@@ -79,13 +82,14 @@ def test_a_seed_gives_the_same_run_in_every_process(arguments: tuple[str, ...]) 
         )
         return done.stdout.splitlines()[0]
 
-    assert "hash" in run("1")
-    assert run("1") == run("2")
+    first = run("1")
+    assert "hash" in first
+    assert first == run("2")
 
 
 @pytest.mark.slow
 def test_timeline_shows_starts_leaders_and_convergence(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "7", "--trace"]) == 0
+    assert main(["--seed", "3", "--trace"]) == 0
     timeline = capsys.readouterr().out
     assert "start, boot 1" in timeline
     assert "role=leader" in timeline

@@ -60,6 +60,7 @@ def still_corrupt(cluster: Cluster) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.rotated(after=2)
 def test_a_changed_row_is_found_and_its_replica_rebuilt(seed: int) -> None:
     options = busy(seed)
     simulation = Simulation(seed, options)

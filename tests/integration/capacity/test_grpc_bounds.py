@@ -127,6 +127,7 @@ async def wait_for_eviction(clients: list[SocketClient]) -> None:
 
 
 @pytest.mark.parametrize(("connections", "streams"), [(1, 400), (100, 4)])
+@pytest.mark.rotated(after=1)
 async def test_incomplete_messages_are_bounded(
     tmp_path: Path, connections: int, streams: int
 ) -> None:
@@ -255,6 +256,7 @@ async def test_cancelled_writes_count_until_they_are_answered(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("blocked", ["window", "connection_window", "socket"])
+@pytest.mark.rotated(after=1)
 async def test_unread_large_replies_are_bounded(tmp_path: Path, blocked: str) -> None:
     async with check_bounded(tmp_path, REPLIES_MIB) as harness:
         clients = await harness.connect(60, **({} if blocked == "socket" else {blocked: 0}))
@@ -268,6 +270,7 @@ async def test_unread_large_replies_are_bounded(tmp_path: Path, blocked: str) ->
 
 
 @pytest.mark.parametrize(("connections", "streams"), [(8, 50), (200, 2)])
+@pytest.mark.rotated(after=1)
 async def test_unread_scans_are_bounded(tmp_path: Path, connections: int, streams: int) -> None:
     request = api.ScanRequest(prefix=b"scan/").SerializeToString()
     async with check_bounded(tmp_path, REPLIES_MIB) as harness:
@@ -288,6 +291,7 @@ async def connect_watchers(harness: Harness, streams: int) -> SocketClient:
 
 
 @pytest.mark.parametrize(("connections", "streams"), [(1, 400), (200, 2)])
+@pytest.mark.rotated(after=1)
 async def test_watchers_that_do_not_read_lose_no_event(
     tmp_path: Path, connections: int, streams: int
 ) -> None:
@@ -316,6 +320,7 @@ async def test_watchers_that_do_not_read_lose_no_event(
 
 
 @pytest.mark.parametrize(("key", "count"), [(b"large", 256), (b"large", 2000), (b"small", 4000)])
+@pytest.mark.rotated(after=1)
 async def test_concurrent_gets_all_succeed(tmp_path: Path, key: bytes, count: int) -> None:
     request = api.GetRequest(key=key).SerializeToString()
     async with (
@@ -338,6 +343,7 @@ async def test_concurrent_puts_all_succeed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("connections", [1, 100])
+@pytest.mark.rotated(after=1)
 async def test_concurrent_scans_all_succeed(tmp_path: Path, connections: int) -> None:
     request = api.ScanRequest(prefix=b"scan/").SerializeToString()
     async with check_bounded(tmp_path, REPLIES_MIB) as harness:
@@ -351,6 +357,7 @@ async def test_concurrent_scans_all_succeed(tmp_path: Path, connections: int) ->
 
 
 @pytest.mark.parametrize("connections", [1, 200])
+@pytest.mark.rotated(after=1)
 async def test_thousand_watchers_all_receive_a_large_value(
     tmp_path: Path, connections: int
 ) -> None:

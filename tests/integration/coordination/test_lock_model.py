@@ -13,6 +13,7 @@ def own_cluster():
 
 
 @pytest.mark.parametrize("seed", range(3 * 2 * len(KINDS)))
+@pytest.mark.rotated(after=2 * len(KINDS))
 def test_generated_program_matches_the_model(own_cluster, seed):
     with own_cluster.client(timeout=PATIENCE) as operator:
         Program(own_cluster, operator, seed).check()

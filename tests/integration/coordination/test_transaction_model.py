@@ -292,6 +292,7 @@ def own_cluster():
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.rotated(after=40)
 def test_generated_transaction_agrees_with_model(own_cluster, seed):
     program = generate(seed)
     print(program)

@@ -164,6 +164,7 @@ async def check_cluster(directory, archive, bank, time_us, token):
         cluster.end()
 
 
+@pytest.mark.rotated(after=1)
 async def test_restores_have_all_acknowledged_transfers(store, tmp_path):
     archive, bank, log = f"{store.url}/prod", Bank(), tmp_path / "follower.log"
     async with (

@@ -458,6 +458,7 @@ async def test_salvage_can_be_repeated_after_a_failed_move(single, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.rotated(after=2)
 async def test_salvage_keeps_or_names_every_key(single, seed):
     (node,) = single.nodes
     corrupt = random.Random(seed).sample(KEYS[40:], 1 + seed % 3)

@@ -21,6 +21,7 @@ from tests.kit.cluster import (
 )
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, guarded_cluster
+from tests.kit.tiers import rotated_after
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -125,7 +126,9 @@ async def test_old_follower_and_client_accept_writes_at_the_current_limits(
         cluster.end()
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda one: one.version, indirect=True)
+@pytest.mark.parametrize(
+    "release", rotated_after(1, RELEASES[:0:-1]), ids=lambda one: one.version, indirect=True
+)
 async def test_old_and_new_nodes_form_a_cluster_over_grpc(old: Path, tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, options=["--peer-transport", "grpc"])
     cluster.transport = "grpc"
@@ -147,7 +150,9 @@ async def test_old_and_new_nodes_form_a_cluster_over_grpc(old: Path, tmp_path: P
         cluster.end()
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda one: one.version, indirect=True)
+@pytest.mark.parametrize(
+    "release", rotated_after(1, RELEASES[:0:-1]), ids=lambda one: one.version, indirect=True
+)
 async def test_old_client_uses_grpc_with_new_nodes(
     release: Release, old: Path, tmp_path: Path
 ) -> None:

@@ -365,18 +365,19 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
 @pytest.mark.parametrize(
     ("release", "consensus", "transport"),
     [
+        (RELEASES[4], "raft", "frames"),
         (RELEASES[0], "raft", "frames"),
         (RELEASES[0], "paxos", "grpc"),
         (RELEASES[1], "raft", "grpc"),
         (RELEASES[1], "paxos", "frames"),
         (RELEASES[2], "raft", "frames"),
         (RELEASES[3], "raft", "frames"),
-        (RELEASES[4], "raft", "frames"),
     ],
     ids=lambda value: getattr(value, "version", value),
     indirect=["release"],
     scope="module",
 )
+@pytest.mark.rotated(after=1)
 async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
     release: Release, consensus: str, transport: Transport, old: Path, tmp_path: Path
 ) -> None:

@@ -74,6 +74,7 @@ def controls(
 
 
 @pytest.mark.parametrize("profile_name", CONTROL_RUNS)
+@pytest.mark.rotated
 def test_profile_without_mutant_passes(
     profile_name: tuple[str, str], controls: dict[tuple[str, str], list[Future[Outcome]]]
 ) -> None:
@@ -85,6 +86,7 @@ def test_profile_without_mutant_passes(
 
 
 @pytest.mark.parametrize("broken", BROKEN)
+@pytest.mark.rotated
 def test_mutant_is_detected(broken: Mutant, searches: dict[str, Future[MutantSearch]]) -> None:
     found = searches[broken.name].result()
     assert found.seed is not None, (

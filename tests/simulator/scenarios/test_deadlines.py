@@ -11,6 +11,7 @@ from kvorum import LockLost, Unavailable
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.discovery.members import view_of
+from tests.kit.tiers import rotated_after
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 
 TTL = 1.5
@@ -21,7 +22,7 @@ def consensus(request):
     return request.param
 
 
-@pytest.fixture(params=[1, 2, 3], ids="seed {}".format)
+@pytest.fixture(params=rotated_after(1, [1, 2, 3]), ids="seed {}".format)
 def setup(request, consensus):
     with quiet_cluster(seed=request.param, nodes=3, config=Config(consensus=consensus)) as setup:
         yield setup

@@ -15,31 +15,39 @@ from tests.simulator.selection import selected
 from tests.simulator.simulation import replay_command
 from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 
-SEEDS = (1, 2)
-
+Outcomes = dict[tuple[str, int], Future[Outcome]]
 
 pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture(scope="module")
-def outcomes(request: pytest.FixtureRequest) -> Iterator[dict[str, list[Future[Outcome]]]]:
-    """Start the runs of all selected scenarios concurrently."""
+def outcomes(request: pytest.FixtureRequest) -> Iterator[Outcomes]:
+    """Start the runs that the selected tests need, by scenario and seed."""
+    runs = [(name, 1) for name in selected(request, "scenario")]
+    runs += [(name, seed) for name in selected(request, "repeated") for seed in (1, 2)]
     with workers(usable_cores()) as pool:
         yield {
-            scenario: [pool.submit(run_one, seed, scenario=scenario) for seed in SEEDS]
-            for scenario in selected(request, "scenario")
+            (name, seed): pool.submit(run_one, seed, scenario=name)
+            for name, seed in dict.fromkeys(runs)
         }
 
 
+def assert_passed(outcomes: Outcomes, scenario: str, seed: int) -> Outcome:
+    outcome = outcomes[scenario, seed].result()
+    replay = replay_command(seed, scenario=scenario)
+    assert not outcome.failure, f"{outcome.details}\nreplay: {replay}"
+    return outcome
+
+
 @pytest.mark.parametrize("scenario", SCENARIOS)
-def test_scenario_passes(scenario: str, outcomes: dict[str, list[Future[Outcome]]]) -> None:
-    acts = 0
-    for future in outcomes[scenario]:
-        outcome = future.result()
-        replay = replay_command(outcome.seed, scenario=scenario)
-        assert not outcome.failure, f"{outcome.details}\nreplay: {replay}"
-        acts += outcome.operations
-    assert acts > 10 * len(SEEDS)
+def test_scenario_passes(scenario: str, outcomes: Outcomes) -> None:
+    assert_passed(outcomes, scenario, 1)
+
+
+@pytest.mark.parametrize("repeated", SCENARIOS)
+@pytest.mark.rotated
+def test_scenario_passes_two_seeds_and_is_not_idle(repeated: str, outcomes: Outcomes) -> None:
+    assert sum(assert_passed(outcomes, repeated, seed).operations for seed in (1, 2)) > 20
 
 
 def test_a_seed_gives_the_same_run_twice() -> None:
