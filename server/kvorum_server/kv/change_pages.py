@@ -43,12 +43,14 @@ def fill_changes(
     start = table_prefix(space, Table.EVENT) + first_row
     for row_key, row in engine.scan(start, table_end(space, Table.EVENT)):
         trailer = trailer_of(row)
-        log_time = EVENT_ROW.unpack_from(row)[0] % HAS_TRAILER
+        log_time = EVENT_ROW.unpack_from(row)[0] % HAS_TRAILER  # without the flag bit
         records = leases_by_position(trailer)
         for index, (_, key, version) in enumerate(events(row)):
             revision = mod_revision(version)
             if revision > until:
                 return b""
+            # A row holds events of a whole log entry, so it can start before the first wanted
+            # event.
             if revision <= after or index < skipped_events:
                 continue
             version = values.complete(current + escape(key), version)

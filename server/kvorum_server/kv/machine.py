@@ -181,6 +181,7 @@ class KvMachine:
         self.config = config
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
         self._format = meta.format
+        """The format of the rows, which follows the highest feature level of any applied entry."""
         self._leases = LeaseTable(space, overlay, config, meta.format)
         cache = RowCache(config.row_cache_bytes) if cache is None else cache
         self._versions = _load_versions(space, overlay, self._leases, meta, cache, config)
@@ -191,6 +192,7 @@ class KvMachine:
         self.changes = Changes(self._versions, history, engine)
         locks = LockTable(self._versions)
         self._locked = locks.held
+        """Empty unless a transaction holds locks in this partition."""
         self._sweep = sweep = Sweep(self._versions, self._leases, locks, overlay, config)
         self.unfinished: Sequence[Submission] = sweep.pending
         """The deletes that the last entry has left for ``continue_entry`` (see ``sweep``)."""
@@ -240,7 +242,8 @@ class KvMachine:
         self._transactions.set_limits(config, stored)
 
     def _set_command_limits(self) -> None:
-        # The format decides, because a sweep that resumes after a restart has no entry.
+        # The limits depend on the stored format instead of an entry's feature level, because a
+        # sweep that resumes after a restart has no entry.
         config = self.config
         step_keys = self.config.range_keys_max
         if self._format >= rows_format(SHORT_STEPS_LEVEL):
@@ -248,6 +251,7 @@ class KvMachine:
             if config.scan_page_keys_max > STEP_ITEMS_MAX:
                 config = replace(config, scan_page_keys_max=STEP_ITEMS_MAX)
         self._command_config = config
+        """The options for commands, whose results may have fewer items than those of queries."""
         self._sweep.step_keys = step_keys
         self._prefetcher.set_limits(config, step_keys)
 
@@ -355,7 +359,7 @@ class KvMachine:
 
     def continue_entry(self) -> None:
         """Run the next step of ``unfinished``."""
-        self.changes.ignore()
+        self.changes.ignore()  # the watches read the events of a sweep from storage afterwards
         self.effort += self._versions.extend_entry(self._sweep.step)
         self._leases.finish_entry()
         self._sweep.store()
@@ -479,7 +483,7 @@ class KvMachine:
                 transactions.check_pending(submission.within)
             result = handler(getattr(submission, arm))
         except Rejection as rejection:
-            self._sweep.pending.clear()
+            self._sweep.pending.clear()  # a rolled-back txn may have scheduled deletes
             self._range_was_rejected |= rejection.error.code == ErrorCode.RANGE_TOO_LARGE
             is_locked = rejection.error.code == ErrorCode.LOCKED
             result = rejection.stored_result(transactions.level)
@@ -699,7 +703,9 @@ class KvMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the due commands for compaction, lease expiry and transaction record cleanup."""
+        """Return the due commands that compact, expire leases, record the log time and delete
+        transaction outcomes.
+        """
         versions = self._versions
         due = []
         revision = self._revision_to_compact(log_time)
@@ -711,7 +717,7 @@ class KvMachine:
         self.ttl_pacing.update(self._leases.lag_ms, len(leases), self._leases.due_max)
         if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))
-        elif self._leases or versions.revision > 1:
+        elif self._leases or versions.revision > FIRST_REVISION:
             interval_ms = TIMESTAMP_INTERVAL_MS if self._leases else IDLE_TIMESTAMP_INTERVAL_MS
             if log_time - self._stamp >= interval_ms:
                 due.append(timestamp_command())
@@ -734,7 +740,8 @@ class KvMachine:
 
     def request_expiry(self, lease: int) -> bool:
         """Add `lease` to ``awaited_expiry`` and return True, if it has ended and one command can
-        delete its remaining keys. A larger lease is deleted at the pace of the ticks.
+        delete its remaining keys. A larger lease, or any lease on a full disk, is left to
+        ``maintenance``.
         """
         found = self._leases.find(lease)
         if found is None or not found.is_ending:

@@ -82,6 +82,7 @@ class Prefetcher:
         self._config = config
         self._step_keys = config.range_keys_max
         self._blocking_max = config.apply_commands_max // COMMANDS_PER_READ
+        """The number of disk reads that may block the event loop."""
 
     def set_limits(self, config: Config, step_keys: int) -> None:
         """Switch to the limits that commands have from now on."""
@@ -174,14 +175,18 @@ class DryRun:
         self._leases = leases
         self._config = config
         self._held_max = config.range_keys_max
+        """The number of rows of one range that stay in memory."""
         self._budget = Budget(config)
         self._compared_left = 0
+        """The keys that the txn may still compare. Below 0, the txn will be rejected."""
         self._holds = True
         """The result of the last compare."""
         self._deleted: set[tuple[bytes, bytes]] = set()
 
     def run(self, requests: list[Submission | Query]) -> Iterator[None]:
-        """Read the rows of `requests`. Named keys come first, so that they share rounds."""
+        """Read the rows of `requests`. Single keys come first, so that threads read them in common
+        batches.
+        """
         rest = [request for request in requests if not self._want_named(request)]
         yield from self._rows.fetch()
         sweep_keys = sweep_keys_max(self._config)
@@ -199,14 +204,15 @@ class DryRun:
     def _want_named(self, request: Submission | Query | Operation) -> bool:
         """Add the single keys that `request` reads first. Return whether it reads no others."""
         arm = _arm_of(request)
-        if not arm:
+        if not arm:  # nothing to prefetch
             return True
         body = getattr(request, arm)
+        is_single_key_range_delete = arm == "delete_range" and not body.range_end
         if arm == "put":
             self._want(body.key, body.previous or body.ignore_value)
         elif arm in ("get", "increment"):
-            self._want(body.key, True)
-        elif arm == "delete" or (arm == "delete_range" and not body.range_end):
+            self._want(body.key, needs_value=True)
+        elif arm == "delete" or is_single_key_range_delete:
             self._want(body.key, body.previous)
         elif arm == "range" and is_single_key(body.key, body.range_end):
             self._want(body.key, not (body.keys_only or body.count_only))
@@ -242,7 +248,7 @@ class DryRun:
         self._holds = True
         for compare in txn.compares[:]:
             target = target_of(compare)
-            if not target:
+            if not target:  # the txn will be rejected as malformed
                 return
             if compare.range_end:
                 yield from self._compare_range(compare, target)
@@ -257,14 +263,14 @@ class DryRun:
         rest = [operation for operation in branch if not self._want_named(operation)]
         for operation in rest:
             if operation.HasField("txn"):
-                yield from self._rows.fetch()
+                yield from self._rows.fetch()  # its compares need these rows
             yield from self._follow(operation)
 
     def _bounds(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
         return table_range(self._space, Table.CURRENT, key, range_end)
 
     def _compare_range(self, compare: Compare, target: str) -> Iterator[None]:
-        self._holds = holds_for(compare, target, None)
+        self._holds = holds_for(compare, target, None)  # the result for an empty range
         bounds = self._bounds(compare.key, compare.range_end)
         for version in self._rows.scan(bounds, VALUE if target == "value" else ROW, self._held_max):
             if version is None:
@@ -346,13 +352,13 @@ class DryRun:
             budget.keys_left -= count
             keys = [only_key] if only_key else islice(self._leases.iter_keys(identity), count)
             for key in keys:
-                self._want(key, False)
+                self._want(key, needs_value=False)
                 if self._rows.must_pause():
                     yield None
 
     def _part(self, part: TransactionPart) -> Iterator[None]:
         for read in part.reads[:]:
-            self._want(read.key, False)
+            self._want(read.key, needs_value=False)
         for write in part.writes[:]:
             self._want_named(write)
         for scan in part.scans[:]:
@@ -400,7 +406,7 @@ class Prefetch:
             return False
         rows = self._rows
         rows.time_slice = time_slice
-        for _ in self._steps:
+        for _ in self._steps:  # run until the dry run pauses
             if rows.is_full():
                 break
             if rows.read is not None and self.is_waiting():

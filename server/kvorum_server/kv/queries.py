@@ -98,7 +98,7 @@ class Queries:
         if query.consistency == Query.STALE:
             if self._locks.held and query.staleness_ms_max:
                 self._check_old_locks(arm, query)
-        elif self._locks.held or query.asked_at:
+        elif self._locks.held or query.asked_at:  # a retry may have to leave the lock queue
             self._check_locks(arm, query, log_time)
         match arm:
             case "get":
@@ -168,7 +168,7 @@ class Queries:
 
     def _check_range(self, query: Query, log_time: int) -> None:
         start, range_end = query.range.key, query.range.range_end
-        if not query.asked_at:
+        if not query.asked_at:  # a first attempt is not queued
             self._locks.check_read_range(start, range_end)
             return
         footprint = footprint_of_range(start, range_end)
@@ -187,7 +187,7 @@ class Queries:
         answer.log_time = log_time
         if self._leases.records_expiry:
             answer.ttl_renewed_at = self._leases.ttl_renewed_at()
-        if query.after_revision != query.until_revision:
+        if query.after_revision != query.until_revision:  # otherwise there are no changes to list
             answer.cursor = fill_changes(
                 answer.page, query, versions, self._leases, self._engine, Budget(self._config)
             )
@@ -281,7 +281,8 @@ class Queries:
             bytes_left = self._config.scan_page_bytes_max
             for count, key in enumerate(self._leases.iter_keys(query.lease, query.key)):
                 bytes_left -= len(key)
-                if count == limit or (count and bytes_left < 0):
+                is_too_large = count > 0 and bytes_left < 0  # the first key always fits
+                if count == limit or is_too_large:
                     answer.next_key = key
                     break
                 answer.keys.append(key)
@@ -296,6 +297,7 @@ class Queries:
             return result
         page = min(self._config.scan_page_keys_max, STEP_ITEMS_MAX)
         limit = min(query.limit, page) if query.limit else page
+        # One more lease shows whether the list continues.
         for identity, lease in islice(self._leases.above(query.after), limit + 1):
             if len(answer.leases) == limit:
                 answer.more = True
@@ -305,6 +307,7 @@ class Queries:
 
 
 def _readable(rows: Rows, permissions: Permissions) -> Rows:
+    """Replace the rows that the user may not read with None, which lets the scan pause."""
     for row in rows:
         if row is not None and permissions.may_read(unescape(row[0][PREFIX_BYTES:])):
             yield row

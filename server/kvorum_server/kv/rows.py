@@ -26,8 +26,8 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
 Terms in this list:
 
 * An *escaped key* is a user's key, encoded so that a suffix does not change its sort order.
-* An *entry* is a log entry, and a *stamp* is its timestamp in milliseconds. *Last revision*
-  is the highest revision that an entry created.
+* An *entry* is a log entry, and a *stamp* is its timestamp in milliseconds. *Last revision* is the
+  highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced. It is negated if that value has a row in the value table.
 * A *trailer* holds the wall-clock time and the authors of an entry (see ``timeline``), and the
@@ -180,6 +180,7 @@ def encoded_owner(owner: int) -> bytes:
 
 def mod_revision(version: bytes) -> int:
     """Return the revision that wrote `version`."""
+    # The mod revision is the second field of `VERSION`.
     revision: int = REVISION.unpack_from(version, 8)[0]
     return revision
 
@@ -210,5 +211,5 @@ def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
 
 def is_tombstone(version: bytes) -> bool:
     """Return whether an event's `version` records a deletion."""
-    number: int = REVISION.unpack_from(version, 16)[0]
+    number: int = REVISION.unpack_from(version, 16)[0]  # the version counter
     return number == 0

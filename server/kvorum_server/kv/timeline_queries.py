@@ -94,7 +94,7 @@ class TimelineQueries:
             if common not in row:
                 continue
             trailer = trailer_of(row)
-            rows_left -= 1 + len(trailer.authors)
+            rows_left -= 1 + len(trailer.authors)  # the cost of decoding
             if query.transactions_only and not _has_transaction(trailer, query.started_until_us):
                 continue
             found = events(row)[:remaining]
@@ -102,7 +102,8 @@ class TimelineQueries:
             rows_left -= len(found)
             for index, (_, key, version) in reversed(list(enumerate(found))):
                 revision = mod_revision(version)
-                is_in_range = first <= key and (key < range_end or is_open)
+                is_before_end = is_open or key < range_end
+                is_in_range = first <= key and is_before_end
                 if not (is_in_range and oldest < revision <= newest):
                     continue
                 author = author_of(trailer, revision)
@@ -111,9 +112,10 @@ class TimelineQueries:
                 if not query.keys_only:
                     version = values.complete(current + escape(key), version)
                 size = len(key) + (0 if query.keys_only else len(version))
+                # One read beyond the limit is allowed, so that every page has at least one change.
                 is_slow = values.reads * READ_ROWS > self._config.scan_slice_rows + READ_ROWS
                 if 0 < query.limit <= len(page.changes) or is_slow or not budget.take(size):
-                    page.cursor = CURSOR.pack(name, index + 1)
+                    page.cursor = CURSOR.pack(name, index + 1)  # this event has not been listed
                     return
                 change = page.changes.add(
                     time_us=trailer.time_us, author=author, leases=leases.get(index)
@@ -123,8 +125,9 @@ class TimelineQueries:
     def revision_at(self, query: TimeQuery) -> Result:
         """Return the revision that was current at ``query.time_us``, unless that is uncertain.
 
-        The runs are searched newest first. If their times contradict each other, the result instead
-        names a *misdated* revision and the range in which the wanted revision lies.
+        The runs (see ``timeline``) are searched newest first. If their times contradict each other,
+        the result instead names a *misdated* revision and the range in which the wanted revision
+        lies.
         """
         result = Result()
         answer = result.time
@@ -152,7 +155,7 @@ class TimelineQueries:
                 ceiling_us = min(ceiling_us, first.time_us)
                 continue
             # A revision that is dated before an earlier one may have been written after the time.
-            # If the earlier one is dated in the future, it is the one that is wrong.
+            # If the earlier revision is dated in the future, its date is the wrong one.
             if any(
                 found.time_us + STEP_US_MAX < end.time_us <= now_us
                 for _, end in runs[position + 1 :]
@@ -182,7 +185,9 @@ class TimelineQueries:
         return result
 
     def _runs(self) -> Iterator[tuple[Moment, Moment]]:
-        """Yield the first and the last readable entry of each run, newest run first."""
+        """Yield the first and the last readable entry of each run, newest run first. The number of
+        runs is limited, because each costs disk reads.
+        """
         revision = self._versions.revision
         compacted = self._versions.compacted_revision
         for _ in range(self._config.scan_slice_rows // READ_ROWS + 2):

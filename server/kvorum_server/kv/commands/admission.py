@@ -2,7 +2,7 @@
 
 The leader checks every submission before it appends it. A command that exceeds a limit, uses a
 reserved key or is self-contradictory is rejected with a typed error and is never logged. The result
-depends only on the submission and Config, so every node reaches the same one. Apply does not repeat
+depends only on the submission and Config, so it is the same on every node. Apply does not repeat
 these checks, but it is deterministic for any input.
 """
 
@@ -55,7 +55,9 @@ QUERY_KEYS_MAX = 16_384
 ``transaction_keys_max`` overrides it.
 """
 VALIDATED_READS_MAX = 1 << 18
-"""The extra reads that a validation may list: as many as fit in the client library's 2 MiB."""
+"""The reads that a validation may list in addition to ``QUERY_KEYS_MAX``: as many as fit in the
+client library's largest request (2 MiB).
+"""
 
 RELATIONS = frozenset(Compare.Relation.values())
 
@@ -63,9 +65,9 @@ RELATIONS = frozenset(Compare.Relation.values())
 class Admission:
     """Validates client commands against a node's limits before they are appended to the log.
 
-    Keys that start with a zero byte are reserved for the system, and are rejected. The exception is
-    a zero byte followed by a letter, which the client library uses for locks and queues. A key
-    range may start at a reserved key, so that it can cover all keys.
+    Keys that start with a zero byte are reserved for the system, and cannot be written. The
+    exception is a zero byte followed by a letter, which the client library uses for locks and
+    queues. A key range may start at a reserved key, so that it can cover all keys.
 
     A txn is rejected if a single execution could put a key twice, or both put and delete it. An
     increment counts as a put.
@@ -157,7 +159,10 @@ class Admission:
                 "ignore_value cannot be combined with a value; omit the value to keep the "
                 "current one"
             )
-        if put.ignore_lease and (put.lease or (put.ttl_ms and not in_transaction)):
+        # In a transaction, a TTL with `ignore_lease` applies only if the put creates the key.
+        replaces_lease_with_ttl = put.ttl_ms != 0 and not in_transaction
+        sets_lease = put.lease != 0 or replaces_lease_with_ttl
+        if put.ignore_lease and sets_lease:
             raise _invalid(
                 "ignore_lease cannot be combined with lease or ttl; omit them to keep the "
                 "key's current lease"
@@ -290,7 +295,7 @@ class Admission:
                 case "put":
                     key = operation.put.key
                     self._transaction_put(operation.put)
-                    if operation.put.sequential:
+                    if operation.put.sequential:  # each one creates a different key
                         continue
                 case "delete":
                     key = operation.delete.key
@@ -314,6 +319,7 @@ class Admission:
     # --- Shared ---
 
     def _key(self, key: bytes, more_bytes: int = 0) -> None:
+        """Raise Rejection unless `key` may be written. `more_bytes` is the size of its suffix."""
         if not key:
             raise _invalid("the key is empty")
         if key.startswith(RESERVED):
@@ -479,6 +485,7 @@ def _at_most(limit: int, option: str, found: int, what: str) -> None:
             ErrorCode.LIMIT_EXCEEDED,
             f"the request is too large: it has {found} {what}, but the server's configuration "
             f"allows at most {option} ({limit})",
+            # The last word is the option's name, as in "8 times transaction_operations_max".
             rule=option.rpartition(" ")[2],
         )
 

@@ -28,6 +28,7 @@ class AppendLock(NamedTuple):
     prefix: bytes
     first_suffix: int
     is_shared: bool
+    """Whether other sequential puts may use the prefix while the lock is held."""
 
 
 class LockTable:
@@ -63,7 +64,9 @@ class LockTable:
         self._since: dict[bytes, int] = {}
         """The log time at which each transaction acquired its locks, oldest first."""
         self._writers: dict[bytes, bytes] = {}
+        """The transaction that holds the exclusive lock, by key."""
         self._readers: dict[bytes, set[bytes]] = {}
+        """The transactions that hold a shared lock, by key."""
         self._scans: list[tuple[bytes, bytes, bytes]] = []
         """(transaction, first key, range end) of each shared range lock."""
         self._appends: list[AppendLock] = []
@@ -78,7 +81,7 @@ class LockTable:
         assert number not in self.held, "the transaction already holds locks"
         self.held[number] = part
         self._since[number] = since
-        if part.first_suffix:
+        if part.first_suffix:  # the part has sequential puts
             prefixes = {write.put.key for write in part.writes if write.put.sequential}
             for prefix in sorted(prefixes):
                 lock = AppendLock(number, prefix, part.first_suffix, part.shares_appends)
@@ -89,7 +92,7 @@ class LockTable:
         for read in part.reads:
             self._readers.setdefault(read.key, set()).add(number)
         self._scans += [(number, scan.key, scan.range_end) for scan in part.scans]
-        if part.everything:
+        if part.everything:  # the lock of a backup
             self._scans.append((number, b"", TO_THE_END))
 
     def remove(self, number: bytes) -> None:
@@ -157,7 +160,7 @@ class LockTable:
                 continue
             first_suffix = lock.first_suffix
             if lock.is_shared:
-                # The keys that others have appended since the prepare are not locked.
+                # The keys that other sequential puts have created since the prepare are not locked.
                 first_suffix = self._versions.revision + 1
             first, end = sequential_range(lock.prefix, first_suffix)
             if is_in_range(start, first, end) or is_in_range(first, start, range_end):

@@ -1,7 +1,8 @@
 """Basic operations on a partition's keys and leases, alone or in a txn.
 
-Each operation fills in a Result, or raises Rejection before it has changed anything. The revision
-in a result is the group's revision after the command; all writes of a txn share one revision.
+Each operation fills in a Result, or raises Rejection before it has changed anything. In a txn,
+which is then rolled back, it may also raise later. The revision in a result is the group's revision
+after the command; all writes of a txn share one revision.
 """
 
 import re
@@ -122,6 +123,7 @@ class Operations:
         versions = self._versions
         if self._locks.held:
             self._locks.check_write(delete.key)
+        # An earlier range of the txn has counted this key, and the sweep will delete it.
         if self._sweep.pending and self._sweep.covers(delete.key):
             result.delete.revision = versions.revision_so_far
             return
@@ -146,6 +148,7 @@ class Operations:
         response = result.delete_range
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
+        # Previous values must be in the result, so their keys are listed below instead.
         if budget.sweep_keys_left and delete.atomic and delete.range_end and not delete.previous:
             response.deleted = self._sweep.delete_range(delete, budget)
             response.revision = versions.revision_so_far
@@ -280,8 +283,10 @@ class Operations:
         raises LOCKED before any deletion.
         """
         sweep = self._sweep
-        # A few old large values can exceed the bytes of one step too.
+        # Even a few keys can exceed the byte limit of one step, if they have large values from
+        # below feature level 6.
         may_need_steps = budget.keys_left < count or (sweep.has_own_budget and not whole)
+        # A lease that exceeds the limit of a sweep is deleted by several commands instead.
         if may_need_steps and count <= budget.sweep_keys_left:
             return sweep.end_lease(identity, count, budget)
         keys = self._leases.keys(identity, budget.keys_left)

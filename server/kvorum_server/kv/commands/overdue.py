@@ -29,10 +29,10 @@ class OverdueKeys:
         self._leases = leases
         self._locks = locks
         self._awaited: dict[int, None] = {}
-        """The leases whose expiry queries wait for. Applying an entry never reads them."""
+        """The leases whose expiry queries wait for. They do not affect how entries are applied."""
 
     def expire(self, command: Submission) -> int:
-        """Delete the overdue keys that `command` names, and return their number."""
+        """Delete the unlocked overdue keys that `command` names, and return their number."""
         versions = self._versions
         leases = self._leases
         deleted = 0
@@ -67,7 +67,7 @@ class OverdueKeys:
 
     def add_awaited(self, lease: int) -> None:
         """Record that a query waits for the expiry of `lease`."""
-        if len(self._awaited) < self._leases.due_max:  # the others get the next expiry
+        if len(self._awaited) < self._leases.due_max:  # otherwise a retry adds the lease
             self._awaited[lease] = None
 
     def take_awaited(self) -> list[int]:

@@ -81,7 +81,10 @@ def needs_space(submission: Submission, is_quota_only: bool) -> bool:
         return command not in FREEING_COMMANDS
     for branch in _alternatives(submission.txn):
         growing = list(_growing(branch))
-        if growing and not (is_quota_only and (_is_claim(growing) or _is_move(branch, growing))):
+        if not growing:
+            continue
+        drains_queue = is_quota_only and (_is_claim(growing) or _is_move(branch, growing))
+        if not drains_queue:
             return True
     return False
 
@@ -159,7 +162,9 @@ class DeletePacing:
         self._versions = versions
         self._cleaner = cleaner
         self._step_bytes = 0
+        """How much the deletes of one step may add to the history, or 0 if there are no steps."""
         self._step_start = 0
+        """``Versions.deletion_bytes`` at the start of the current step."""
         self.revision = 0
         """The revision up to which the history must be deleted before the next step, or 0."""
 
@@ -195,7 +200,9 @@ class DeletePacing:
         if not self._step_bytes:
             return None
         deletes = submission.WhichOneof("command") in DELETING_COMMANDS
-        if self.is_paused and (deletes or submission.decide.part.writes):
+        # A decision with writes can only delete, because `needs_space` rejects other writes.
+        may_delete = deletes or bool(submission.decide.part.writes)
+        if self.is_paused and may_delete:
             return PAUSED
         keys_left = self._keys_max
         for delete in atomic_ranges(submission):

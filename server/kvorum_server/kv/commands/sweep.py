@@ -34,6 +34,7 @@ from kvorum_server.storage.rows import (
 
 STEPS_MAX: Final = 100
 KEYS_MAX: Final = 100_000
+"""The limits of one sweep, in steps and in keys. See ``sweep_keys_max``."""
 BYTES_PER_KEY: Final = 128
 """The bytes of a large value that count as one key towards the limit."""
 
@@ -43,7 +44,7 @@ history. Replicas must agree on the limit, so it cannot change.
 """
 
 OLD_BYTES_MAX: Final = 32 * MIB
-"""The limit on the old large values that a delete reads in one piece."""
+"""The limit on the large values from below feature level 6 that a delete reads without a pause."""
 
 
 def sweep_keys_max(config: Config) -> int:
@@ -132,6 +133,7 @@ class Sweep:
             # A summary hides the size of its value, which the deletion must read from the large
             # table. Those bytes are checked separately below.
             has_summaries = has_summaries or len(row) == SUMMARY_BYTES
+            # A range that fits into one step is accepted, whatever the size of its values.
             if weight > budget.sweep_keys_left and count > keys_left:
                 raise too_large()
         if self.has_own_budget and has_summaries and count > keys_left:
@@ -144,7 +146,7 @@ class Sweep:
             command.delete_range.range_end = delete.range_end
             # From feature level 7, the first step has a limit of its own, so that it does not use
             # up the keys that the txn's other operations may read or delete. Pending commands run
-            # in order, so a range that follows one deletes nothing yet.
+            # in order, so this range deletes nothing yet if another command is pending.
             if self.has_own_budget:
                 self._start(command, 0 if self.pending else keys_left, budget)
                 budget.step_keys_left = max(0, keys_left - count)
@@ -172,7 +174,9 @@ class Sweep:
         return count
 
     def _start(self, command: Submission, keys_left: int, budget: Budget) -> int:
-        """Schedule `command`, delete its first keys, and return the rest of `keys_left`."""
+        """Schedule `command`, delete its first keys, and return the rest of `keys_left`, or 0 if
+        work remains.
+        """
         self.pending.append(command)
         before = self._versions.superseded_bytes
         if keys_left:

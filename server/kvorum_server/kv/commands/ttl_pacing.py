@@ -36,7 +36,7 @@ class TtlPacing:
     def __init__(self, versions: Versions) -> None:
         self._versions = versions
         self._debts: dict[tuple[int, bool], float] = {}
-        """By account: the connection, and whether the commands have several new keys."""
+        """The debt in keys, by account: (connection, whether a command has several new keys)."""
         self._debt_max = 0.0
         """The limit for all accounts together, or 0 while writers are not slowed down."""
 
@@ -68,7 +68,9 @@ class TtlPacing:
             left -= min(debt, share)
 
     def admit(self, submission: Submission, connection: int) -> Error | None:
-        """Charge `submission` to `connection`, or return an error if it must wait."""
+        """Charge `submission` to `connection`, or return an error if it must wait. A step of a
+        cross-partition transaction never waits.
+        """
         keys = self._new_keys(submission, submission.WhichOneof("command"))
         if not keys:
             return None

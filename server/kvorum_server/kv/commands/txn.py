@@ -71,6 +71,7 @@ class TxnExecution:
         self._level = level
         self._compared = self._compared_weight = 0
         self._has_unnamed_keys = False
+        """Whether the txn has changed keys that it does not name. See ``_check_put``."""
         self._versions = versions
         self._operations = operations
         self._budget = budget
@@ -190,6 +191,7 @@ class TxnExecution:
         for _, found in self._versions.scan(compare.key, compare.range_end, values=values):
             self._compared += 1
             self._compared_weight += key_weight(found)
+            # Up to `keys_left` keys may be compared, whatever the size of their values.
             if self._compared > budget.keys_left and self._compared_weight > budget.sweep_keys_left:
                 raise Rejection(
                     ErrorCode.RANGE_TOO_LARGE,
@@ -199,6 +201,7 @@ class TxnExecution:
             empty = False
             if not holds_for(compare, target, found):
                 return False
+        # As in etcd, an empty range is compared like an absent key.
         return holds_for(compare, target, None) if empty else True
 
 

@@ -6,8 +6,8 @@ Expiry goes through the log. At every tick, the leader gets the ids of the expir
 ``LeaseTable.due`` and proposes a command to expire them. A replica that applies this command
 expires a lease only if its deadline is at or before the timestamp of the command's entry.
 
-A deposed or slow leader therefore cannot expire a lease that was renewed meanwhile. Applying a
-command never reads a node's clock.
+A deposed or slow leader therefore cannot expire a lease that was renewed after the proposal.
+Applying a command never reads a node's clock.
 """
 
 from collections.abc import Iterator
@@ -165,17 +165,22 @@ class LeaseTable:
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
+        """The previous state of each lease that the open txn has changed; None outside a txn."""
         self._undo_keys: list[tuple[bytes, bytes | None]] = []
         self.indexes_ttls = row_format >= rows_format(EXPIRING_KEYS_LEVEL)
-        """Whether new private leases go to the index, and none counts towards ``leases_max``."""
+        """Whether new private leases go to the ``TtlIndex``, and no private lease counts towards
+        ``leases_max``.
+        """
         self.records_expiry = row_format >= rows_format(EXPIRY_HISTORY_LEVEL)
         """Whether events record their leases, and ``ttl_renewed_at`` is maintained."""
         self._renewed_key = table_prefix(space, Table.META) + RENEWED
         self._ttls = TtlIndex(space, overlay)
         self._leases = self._load()
         self._private = sum(lease.is_private for lease in self._leases.values())
+        """The number of private leases in memory. They were created below feature level 7."""
         self.owners = _owners_of(self._leases)
         self._heap: list[tuple[int, int]] = []
+        """The (deadline, id) of the leases in memory. It may also have outdated entries."""
         self._rebuild_heap()
 
     def set_limits(self, config: Config) -> None:
@@ -306,7 +311,8 @@ class LeaseTable:
             )
         if not self.user_leases_max:
             return
-        # The key leaves the lease `replaced`. A private one ends, so the count is unchanged.
+        # The key leaves the lease `replaced`. If that is a private lease of this user, it ends, so
+        # the user's count is unchanged.
         old = self.find(replaced)
         is_refresh = old is not None and old.is_private and old.owner == self.user
         owned = self.owners.count(self.user) + self._reserved_ttls.get(self.user, 0)
@@ -324,7 +330,9 @@ class LeaseTable:
             identity = self._choose()
         deadline = self.stamp + ttl_ms
         is_indexed = is_private and self.indexes_ttls
-        self._set(identity, LeaseState(ttl_ms, deadline, False, is_private, 0, owner, is_indexed))
+        is_ending, keys = False, 0
+        lease = LeaseState(ttl_ms, deadline, is_ending, is_private, keys, owner, is_indexed)
+        self._set(identity, lease)
         if self.stamp < self.stalled_until and not is_indexed:
             # The client could not renew the lease while it waited for this response.
             self._postponed[identity] = self.stalled_until + ttl_ms
@@ -354,21 +362,21 @@ class LeaseTable:
         return self._next_identity - 1
 
     def renew(self, identity: int) -> int:
-        """Renew a lease and return its TTL (ms), or 0 if it is missing or being deleted, or if
-        it belongs to an overdue key.
+        """Renew a lease and return its TTL (ms), or 0 if it is missing or being deleted, or if it
+        belongs to another user or an overdue key.
         """
         lease = self.find_own(identity)
         if lease is None or lease.is_ending:
             return 0
-        ttl_ms, _, _, is_private, keys, owner, is_indexed = lease
+        ttl_ms, _, is_ending, is_private, keys, owner, is_indexed = lease
         if is_private and self.enforces_ttls and lease.deadline <= self.stamp:
             return 0
         deadline = self.stamp + ttl_ms
-        owner = owner or self.user
+        owner = owner or self.user  # the first user that renews an unowned lease owns it
         if is_private and self.records_expiry:
             self._overlay.put(self._renewed_key, STAMP.pack(self.stamp))
         self._set(
-            identity, LeaseState(ttl_ms, deadline, False, is_private, keys, owner, is_indexed)
+            identity, LeaseState(ttl_ms, deadline, is_ending, is_private, keys, owner, is_indexed)
         )
         return ttl_ms
 
@@ -555,7 +563,7 @@ class LeaseTable:
     def _put_key(self, row_key: bytes, row: bytes | None) -> None:
         """Write the row that attaches a key to a lease, or delete it if `row` is None."""
         if self._undo is not None:
-            self._undo_keys.append((row_key, b"" if row is None else None))
+            self._undo_keys.append((row_key, b"" if row is None else None))  # the inverse write
         if row is None:
             self._overlay.delete(row_key)
         else:

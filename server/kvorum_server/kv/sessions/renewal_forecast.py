@@ -20,9 +20,12 @@ class RenewalForecast:
 
     def __init__(self, leases: LeaseTable, applied_index: int) -> None:
         self.entries = 0
+        """The number of unapplied entries that have been added."""
         self._leases = leases
         self._deadlines: dict[int, int] = {}
+        """The deadlines that the predicted renewals will set, by lease."""
         self._may_end: set[int] = set()
+        """The leases that an added entry may revoke or expire."""
         self._may_start: set[int] = set()
         """The ids in grants. 0 stands for generated ids."""
         self._first_generated = (applied_index + 1) << POSITION_BITS
@@ -55,7 +58,7 @@ class RenewalForecast:
         if step.HasField("lease_revoke"):
             self._may_end.add(step.lease_revoke.lease)
         elif step.HasField("lease_grant") or step.put.ttl_ms:
-            self._may_start.add(step.lease_grant.lease)
+            self._may_start.add(step.lease_grant.lease)  # 0 for a put
         for operation in (*step.txn.success, *step.txn.failure):
             self._note_changes(operation)
 
@@ -70,9 +73,11 @@ class RenewalForecast:
     def _renew(self, identity: int, stamp: int, user: int) -> int:
         """Return the TTL that the renewal will report, or UNKNOWN."""
         lease = self._leases.find(identity)
-        if lease is None or lease.is_ending or (lease.owner and user not in (0, lease.owner)):
+        is_foreign = lease is not None and lease.owner != 0 and user not in (0, lease.owner)
+        if lease is None or lease.is_ending or is_foreign:
             return UNKNOWN if self._may_be_granted(identity) else 0
-        # A private lease ends with its key, which any write may remove.
+        # A private lease ends with its key, which any write may remove. An unowned lease may get
+        # another owner first.
         if lease.is_private or identity in self._may_end or user not in (0, lease.owner):
             return UNKNOWN
         self._deadlines[identity] = stamp + lease.ttl_ms

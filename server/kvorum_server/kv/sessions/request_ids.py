@@ -26,7 +26,9 @@ COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 """The commands that may have a request id."""
 
 EXPIRY_ROWS = 1024
-"""The expired ids that one entry deletes. This keeps up, because an entry cannot add more."""
+"""The expired ids that one entry deletes. This is enough, because an entry cannot add more ids than
+that.
+"""
 
 REUSED = encoded_error(
     ErrorCode.REQUEST_ID_REUSED,
@@ -113,9 +115,13 @@ class RequestIds:
         self._first = self._row_key(0, b"")
         """All rows before this key are deleted, so the next search for expired ids starts here."""
         self._period = self._base_period = self._base_stamp = 0
+        """The current period, and the number and start of the period in which the limits were last
+        raised.
+        """
         row = overlay.get(self._prefix)
         self._bytes: int = 0 if row is None else REQUEST_BYTES.unpack(row)[0]
         self._written = self._bytes
+        """The total size as it is stored in its row."""
 
     @property
     def size_bytes(self) -> int:
@@ -132,7 +138,7 @@ class RequestIds:
     def begin_entry(self, stamp: int) -> None:
         """Start an entry, and delete a limited number of expired ids."""
         self._period = self._base_period + (stamp - self._base_stamp) // self._retention_ms
-        before = self._row_key(max(0, self._period - 1), b"")
+        before = self._row_key(max(0, self._period - 1), b"")  # the previous period is kept too
         if not self._bytes or self._first >= before:
             return
         removed = []
@@ -168,7 +174,7 @@ class RequestIds:
 
     def _result_of_any_user(self, request: RequestId) -> bytes | None:
         id_prefix = _id_prefix(request)
-        after = id_prefix[:-1] + bytes([id_prefix[-1] + 1])
+        after = id_prefix[:-1] + bytes([id_prefix[-1] + 1])  # sorts after this id with any user
         for period in range(max(0, self._period - 1), self._period + 1):
             start, end = self._row_key(period, id_prefix), self._row_key(period, after)
             for _, row in self._overlay.scan(start, end):

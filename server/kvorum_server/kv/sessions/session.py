@@ -167,11 +167,13 @@ class SessionTable:
         self._bytes_max = config.session_bytes_max
         self._sessions_max = config.sessions_max
         self._expired_before = 0
+        """Sessions last used before this log time stay expired after the idle limit is raised."""
         self._index = 0
         self._stamp = 0
         self.user = 0
         """The user of the command being applied, or 0."""
         self._touched: dict[int, Session] = {}
+        """The sessions that the current entry has used."""
         self._sessions: OrderedDict[int, Session] = self._load()
         self.owners = _owners_of(self._sessions)
 

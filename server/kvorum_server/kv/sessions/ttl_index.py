@@ -1,6 +1,7 @@
 """The private leases of keys with a TTL, stored on disk by id, by deadline and by owner.
 
-Memory holds only a count for each user, so neither memory nor a restart grows with these keys.
+Memory holds only a count for each user, so neither the memory use nor the time of a restart grows
+with the number of these keys.
 """
 
 from collections.abc import Iterator
@@ -12,7 +13,9 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_end, table_prefix
 
 LOOKAHEAD_MS = 1000
-"""How far ``has_due`` searches ahead. A full search could cross the tombstones of many TTLs."""
+"""How far ``has_due`` searches ahead. A full search could cross the engine's tombstones of many
+deleted TTLs.
+"""
 
 
 class TtlIndex:
@@ -171,6 +174,7 @@ class TtlIndex:
         )
 
     def _load_counts(self) -> dict[int, int]:
+        # The rows of user 0, which is never indexed as an owner, hold the counts of all users.
         return {_second(key): TTL_COUNT.unpack(row)[0] for key, row in self._owner_rows(0)}
 
     def check_invariants(self) -> None:

@@ -107,7 +107,7 @@ class Decisions:
             return None
         self._oldest_completed = log_time
         for key, row in self._overlay.scan(self._prefix, self._end):
-            if len(row) == DECIDED_ROW.size:
+            if len(row) == DECIDED_ROW.size:  # completed: the row lists no participant
                 self._oldest_completed, _ = DECIDED_KEY.unpack_from(key, len(self._prefix))
                 break
         return Forget(before=before) if before > self._oldest_completed else None
@@ -119,7 +119,7 @@ class Decisions:
         for key, row in self._overlay.scan(self._prefix, self._prefix + _first_key(before)):
             if budget.keys_left == 0:
                 break
-            if len(row) == DECIDED_ROW.size:
+            if len(row) == DECIDED_ROW.size:  # completed
                 old.append(key)
             elif level >= SKIP_UNSETTLED_LEVEL:
                 # While a participant is down, its unsettled records (at most transactions_max)

@@ -32,7 +32,7 @@ class Intents:
         """Raise Rejection if a key that the transaction has read was changed or is write-locked."""
         versions = self._versions
         locks = self._locks
-        if part.everything:
+        if part.everything:  # the lock of a backup
             locks.check_read_range(b"", TO_THE_END)
         for read in part.reads:
             locks.check_read(read.key)
@@ -54,7 +54,7 @@ class Intents:
                 count += 1
                 if mod_revision(version) > scan.revision:
                     raise _conflict("a range")
-            if count != scan.count:
+            if count != scan.count:  # for example, a key was deleted
                 raise _conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> TransactionPart:
@@ -76,6 +76,7 @@ class Intents:
                     self._leases.reserve(put, intents.owner, 1)  # for the following checks
                 intents.writes.append(intent)
         finally:
+            # Undo the counting above. The caller counts the intents again if it keeps them.
             self.reserve(intents, -1)
         return intents
 
@@ -155,7 +156,9 @@ class Intents:
         return Operation(put=Put(key=key, value=value, ignore_lease=True))
 
     def write(self, part: TransactionPart) -> None:
-        """Apply the intents of a committed transaction. All named keys share one revision."""
+        """Apply the intents of a committed transaction. All puts and deletes share one revision,
+        except for sequential puts (see ``_append``).
+        """
         versions = self._versions
         expired = []
         for operation in part.writes:
@@ -200,6 +203,7 @@ class Intents:
             by_revision[position].append(put)
         prefix_order = {prefix: rank for rank, prefix in enumerate(counts)}
         for revision_puts in by_revision:
+            # `commit` ends the previous revision, so these puts get the next one.
             suffix = b"%016x" % (self._versions.commit() + 1)
             for put in sorted(revision_puts, key=lambda put: prefix_order[put.key]):
                 self._versions.put(put.key + suffix, put.value)

@@ -81,14 +81,18 @@ class QueueEntry:
     name: Name
     footprint: Footprint
     position: int
+    """The order in which the entries were added."""
     seen_at: int
+    """The time of a waiter's last attempt, or at which a reservation was added."""
     until: int = 0
     rank: int = 0
     """Lower ranks get their keys first. 0 means no priority yet, so no command waits for it."""
 
     # Waiters only.
     blocks_locks: bool = False
+    """Whether a lock has blocked the request, so that all new conflicting locks must wait."""
     has_yielded: bool = False
+    """Whether another entry of the queue has blocked the request."""
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
     """The id of the waiter's latest attempt, whose commit removes this entry, or empty."""
@@ -175,12 +179,14 @@ class LockQueue:
         entry = self._entries.get(footprint)
         is_locked = decoded.error.code == ErrorCode.LOCKED
         if is_locked and command.must_yield and level >= RESERVATION_LEVEL:
-            if not command.may_reserve:
+            if not command.may_reserve:  # other clients make a reservation instead
                 self.wait(footprint, log_time, has_yielded=True)
         elif is_locked and _may_block_locks(command, level):
             self.wait(footprint, log_time)
-        elif entry is None or (entry.has_yielded and command.may_reserve):
+        elif entry is None:
             return
+        elif entry.has_yielded and command.may_reserve:
+            return  # the waiter belongs to another client, which cannot make reservations
         elif entry.has_yielded and entry.attempts_left and not _is_final(command, decoded):
             # The keys that the request read before it had to wait may have changed, so it may need
             # several attempts. Attempts that must wait again are handled above and do not count.
@@ -193,7 +199,9 @@ class LockQueue:
             self._remove(entry)
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
-        """Add or extend the waiter of a request that was rejected with LOCKED, if it fits."""
+        """Add or extend the waiter of a request that was rejected with LOCKED, unless the queue is
+        full or an abandoned lock blocks the request.
+        """
         # An abandoned lock is held until it times out. Queueing this request would block other
         # requests for all that time, and would not release the lock any sooner.
         if self._is_blocked_by_abandoned_lock(footprint, log_time):
@@ -240,7 +248,7 @@ class LockQueue:
             self.release(ticket)
             return True
         entry = self._entries.get(ticket)
-        if entry is not None and entry.is_released:
+        if entry is not None and entry.is_released:  # a delayed request (see `release`)
             return True
         if entry is None or entry.until < log_time:
             if entry is not None:
@@ -271,7 +279,7 @@ class LockQueue:
             entry.activated_at = log_time
             entry.barrier = None
         end = entry.seen_at + self._transaction_ms_max
-        if entry.rank:
+        if entry.rank:  # it is activated
             end = entry.activated_at + RESERVATION_MS_MAX
         entry.until = min(log_time + request.hold_ms, end)
         return is_first and self._may_proceed(
@@ -363,13 +371,15 @@ class LockQueue:
         if footprint is None:
             return False
         ahead = self._ahead(footprint, self._entry_of(submission, footprint), log_time)
+        # The module's docstring explains which new locks wait for a waiter.
         if submission.HasField("prepare"):
             return any(
                 (entry.is_reservation or entry.blocks_locks or submission.may_reserve)
                 and footprint.conflicts_with(entry.footprint)
                 for entry in ahead
             )
-        # A command without locks delays no waiter. It can only invalidate a reserved read.
+        # A command without locks delays no waiter. It can only invalidate a reserved read. A plain
+        # write waits for a limited time, and a decision for as long as the reservation lasts.
         oldest = 0 if submission.HasField("decide") else log_time - WRITE_DELAY_MS_MAX
         return any(
             entry.is_reservation

@@ -111,6 +111,7 @@ class Transactions:
         self.intents = Intents(versions, operations, locks, leases)
         self._config = config
         self._forgotten_before = 0
+        """Outcomes with an earlier ``not_after`` may have expired under a shorter retention."""
         self._prepared_prefix = table_prefix(space, Table.PREPARED)
         self.queue = LockQueue(locks, config)
         self.must_yield = False
@@ -200,9 +201,9 @@ class Transactions:
         kept.part.everything = prepare.part.everything
         kept.part.reads.extend(prepare.part.reads)
         kept.part.scans.extend(prepare.part.scans)
-        if prepare.participants:
+        if prepare.participants:  # three-phase commit
             self._phases.begin(prepare, self.stamp)
-        if self._versions.timeline.time_us:
+        if self._versions.timeline.time_us:  # only an entry with a time records authors
             kept.author.CopyFrom(self._author(identity))
         self._prepared[identity.number] = Prepared(identity, self.stamp, kept.author)
         self.locks.add(identity.number, kept.part, self.stamp)
@@ -238,6 +239,7 @@ class Transactions:
         identity = finish.transaction
         if identity.number not in self._prepared:
             return
+        # In three-phase commit, other participants may still query this group for the outcome.
         if self._end(identity, finish.committed):
             self._decisions.record(
                 identity, COMMITTED if finish.committed else ABORTED, self.stamp, ()

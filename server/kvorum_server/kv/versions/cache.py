@@ -51,7 +51,7 @@ class RowCache:
         self._rows[key] = row
         self._bytes_free -= _size(key, row)
         while self._bytes_free < 0:
-            key, row = self._rows.popitem(False)
+            key, row = self._rows.popitem(False)  # the least recently used
             self._bytes_free += _size(key, row)
 
     def forget(self, key: bytes) -> None:

@@ -94,8 +94,11 @@ class Cleaner:
         self._history_prefix = table_prefix(space, Table.HISTORY)
         self._cursor_key = table_prefix(space, Table.META) + CLEARED
         self._cursor = overlay.get(self._cursor_key) or b""
+        """The key, without its table prefix, at which the deletion of event rows continues."""
         self._cleared_revision = 0
+        """The last compacted revision whose cleanup has finished."""
         self._copied_bytes = self._copied_for = 0
+        """The bytes that count towards ``copy_bytes_max``, and the compaction that copied them."""
         self.freed_bytes = 0
         """The approximate size of the deleted rows. ``DiskSpace`` resets it."""
         self.copy_bytes_max = 0
@@ -105,7 +108,9 @@ class Cleaner:
         self.visited_revision = 0
         """The last compacted revision whose cleanup has finished or reached that limit."""
         self._partial = (b"", 0)
-        """The key of an event row that a time slice interrupted, and its cleared events."""
+        """The key of an event row that a time slice interrupted, and how many of its events are
+        done.
+        """
         self._last_kept = b""
         """The key of the last event row of the compacted revision that was visited. Such rows are
         kept, so the next batch must start after this key.
@@ -246,6 +251,7 @@ class Retention:
             row = next(view.scan(prefix + EVENT_KEY.pack(sampled, 0), end), None)
             if row is not None:
                 last_revision, _ = EVENT_KEY.unpack_from(row[0], PREFIX_BYTES)
+                # The modulo removes the flag bit from the stamp.
                 self.note(EVENT_ROW.unpack_from(row[1])[0] % HAS_TRAILER, last_revision)
 
     def note(self, stamp: int, revision: int) -> None:
@@ -257,6 +263,7 @@ class Retention:
         if samples and (stamp - samples[-1][0] < age_ms // SAMPLES or revision == samples[-1][1]):
             return
         samples.append((stamp, revision))
+        # Keep the newest sample that is older than the limit, because `due` compacts at it.
         while len(samples) > 1 and stamp - samples[1][0] > age_ms:
             samples.popleft()
 

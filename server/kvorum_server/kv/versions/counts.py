@@ -70,4 +70,5 @@ class Counts:
 
     def _added_in(self, start: bytes, end: bytes) -> int:
         bounds = self._bounds
+        # `_added[i + 1]` counts the keys from `bounds[i]` up to the next bound.
         return sum(self._added[bisect_left(bounds, start) + 1 : bisect_left(bounds, end) + 1])

@@ -94,7 +94,7 @@ class EventSearch:
             ((mod_revision(row), row) for _, row in current),
             ((REVISION.unpack(name[-REVISION.size :])[0], row) for name, row in past),
         )
-        if not range_end:
+        if not range_end:  # the rows of one key are already in order
             return (revision for revision, _ in writes)
         revisions = set()
         rows_left = self._rows_max

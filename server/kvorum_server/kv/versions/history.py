@@ -126,15 +126,16 @@ class History:
             newest = None
             walked = 0
             while past is not None and past[0][PREFIX_BYTES : -REVISION.size] == escaped:
+                may_find_newer = newest is None or not reverse
                 if walked == WALKED_MAX:
                     # The key has many versions, so seek to the wanted one and then to the next key.
-                    if found is None and (newest is None or not reverse):
+                    if found is None and may_find_newer:
                         newest = self._newest(view, escaped, revision)
                     past_rows = self._history_rows(view, query, beyond=escaped)
                     past = next(past_rows, None)
                     break
                 (past_revision,) = REVISION.unpack_from(past[0], len(past[0]) - REVISION.size)
-                if past_revision <= revision and (newest is None or not reverse):
+                if past_revision <= revision and may_find_newer:
                     newest = past
                 yield from _skipped(past[1])
                 past = next(past_rows, None)
@@ -163,7 +164,7 @@ class History:
             key, version = row
             while deleted and (deleted[-1] >= key if reverse else deleted[-1] <= key):
                 other = deleted.pop()
-                if other != key:
+                if other != key:  # a key that was created again is handled below
                     yield from self._past_row(view, other, revision)
             if mod_revision(version) <= revision:
                 yield row
@@ -223,7 +224,7 @@ class History:
         (revision,) = REVISION.unpack_from(row_key, len(row_key) - REVISION.size)
         first_key = self._event_prefix + EVENT_KEY.pack(revision, 0)
         first = next(view.scan(first_key, self._event_end), None)
-        if first is None and pending is not None:
+        if first is None and pending is not None:  # the current entry has written the version
             return pending(chunk, unescape(escaped), revision)
         if first is None:
             raise DamagedRows(

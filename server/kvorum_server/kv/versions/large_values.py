@@ -3,8 +3,8 @@ the entry that wrote the value, and a key changes its layout only when it is wri
 
 * From level 6, the value is stored once, in the *value* table, under its mod revision and key. The
   current, history and event rows hold a *reference*: a version header with ``REFERENCE_CHUNK`` and
-  the value's length in place of the event's position. The row is never modified, and is deleted
-  when the revision that replaced it is compacted.
+  the value's length in place of the event's position. The value's row is never modified, and is
+  deleted when the revision that replaced it is compacted.
 * At level 5, the *large* table holds the current version, and the current row holds a *summary*,
   which is recognized by its length. The event has a second copy of the value.
 * Below level 5, the value is stored like a small one.
@@ -105,6 +105,7 @@ class Values:
         if len(row) != SUMMARY_BYTES and not is_reference(row):
             return row
         cached = self._cache.peek(current_key)
+        # The cached version is usable if it has the same header as `row` and includes the value.
         if cached is not None and len(cached) > len(row) and cached.startswith(row):
             return cached
         self.reads += 1

@@ -143,6 +143,7 @@ class Versions:
         self._hidden_revision = int.from_bytes(hidden, "big")
         self.recent_deletes = RecentDeletes(revision, recent_deletes_bytes)
         self._entry_bytes = ENTRY_BYTES
+        """The approximate size that the current entry adds to the history."""
         self._overlay = overlay
         self._leases = leases
         self._cache = RowCache(0) if cache is None else cache
@@ -153,11 +154,15 @@ class Versions:
         self._stamp = 0
         self._level = 0
         self._changed = False
+        """Whether the current command has written a key."""
         self._chunks: list[list[bytes]] = [[]]
+        """The buffered events of the current entry, as the parts of each event row."""
         self._event_leases: list[tuple[int, EventLeases]] = []
         """The leases of the buffered events, each with the index of its event's chunk."""
         self._first_chunk = 0
+        """The number of the first buffered chunk. It is above 0 only in ``extend_entry``."""
         self._offset = EVENT_ROW.size
+        """The offset of the next event in the last chunk."""
         self._undo: list[tuple[bytes, bytes | None]] | None = None
         self._savepoint = (0, 0, 0, 0, 0)
         self.counts = Counts()
@@ -415,8 +420,9 @@ class Versions:
         revision = self.revision + 1
         assert previous <= revision, "the deleted version is from a future revision"
         old = self._supersede(escaped, old, previous, revision, chunk, offset)
-        copied = len(old) if previous <= self.compacted_revision else 0
+        copied = len(old) if previous <= self.compacted_revision else 0  # see `_supersede`
         self.deletion_bytes += DELETION_BYTES + 3 * len(key) + copied
+        # The event of a delete has no value, create revision, version counter or lease.
         self._record(key, b"", -previous if chunk == REFERENCE_CHUNK else previous, 0, 0, 0)
         if record is not None:
             self.deletion_bytes += self._record_leases(record)
@@ -504,7 +510,8 @@ class Versions:
             self.replaced[escaped, revision] = old
         if chunk == REFERENCE_CHUNK:
             old = old[:REFERENCE_BYTES]  # results must not depend on whether the value is cached
-            self._entry_bytes += offset + len(escaped)  # the value's row becomes history
+            # The value's row becomes history. In a reference, `offset` is the value's length.
+            self._entry_bytes += offset + len(escaped)
         self.superseded_bytes += len(old)
         # The old version moves from the table of current values to the history table. The caller
         # overwrites or deletes the key's current row, so a version is never in both tables.
@@ -544,5 +551,5 @@ def value_of(version: bytes) -> bytes:
 
 def lease_of(version: bytes) -> int:
     """Return the lease id in `version`, or 0."""
-    lease: int = REVISION.unpack_from(version, 24)[0]
+    lease: int = REVISION.unpack_from(version, 24)[0]  # the fourth field of `VERSION`
     return lease

@@ -1,7 +1,7 @@
 """Reads a range at a past revision, at a cost that does not grow with the age of the cluster.
 
 The range consists of its current keys and the keys that were deleted since the revision. If
-``RecentDeletes`` has forgotten those, there are two ways to find them:
+``RecentDeletes`` has forgotten the deleted keys, there are two ways to find them:
 
 - The *walk* reads the history rows of the range. It also passes every key that was deleted before
   the revision.
@@ -63,7 +63,7 @@ class PastRange:
         self._start, self._end = start, end
         tombstones = versions.recent_deletes.after(query.revision, start, end)
         self._deletes: set[bytes] | None = None
-        """Escaped keys that include those deleted after the revision, once they are known."""
+        """A superset of the escaped keys deleted after the revision, or None until it is known."""
         if tombstones is not None:
             self._deletes = {key[PREFIX_BYTES : -REVISION.size] for key in tombstones}
         # A query with `includes_compacted` may precede the oldest event.

@@ -28,7 +28,8 @@ ROUND_KEYS: Final = 128
 HELD_BYTES_MAX: Final = 32 * MIB
 """A prefetch ends early when it holds this much."""
 
-# How much of a key a request reads. A write reads the value of a summary, but not of a reference.
+# The *depth* to which a request reads a key: only its current row, the header that a write needs,
+# or the value too. A summary lacks part of the header, so HEAD reads its value.
 ROW: Final = 0
 HEAD: Final = 1
 VALUE: Final = 2
@@ -50,6 +51,7 @@ class PrefetchedRows:
         self.overlay = overlay
         self.time_slice = TimeSlice(stopped_clock)
         self.read: DiskRead | None = None
+        """The last read that was prepared for threads."""
         self.held: dict[bytes, bytes | None] = {}
         self.ranges: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] = {}
         """The current rows of each [start, end) that was read completely."""
@@ -58,6 +60,7 @@ class PrefetchedRows:
         self._cache = cache
         self._blocking_max = blocking_max
         self._wanted: dict[bytes, int] = {}
+        """The depth of each row that the next ``fetch`` reads."""
         self._held_bytes = 0
         self._referenced_bytes = 0
 
@@ -74,7 +77,8 @@ class PrefetchedRows:
         row = self.held.get(row_key, NOT_CACHED)
         if row is NOT_CACHED:
             row = self._cache.find(row_key, NOT_CACHED)
-            if row is NOT_CACHED or (row is not None and is_old_large(row)):
+            needs_stored_row = row is not None and is_old_large(row)
+            if row is NOT_CACHED or needs_stored_row:
                 self._wanted[row_key] = max(depth, self._wanted.get(row_key, ROW))
                 return
         if row is not None:
@@ -173,7 +177,7 @@ class PrefetchedRows:
                 yield row
             if self.must_pause():
                 yield None
-        if held_max and count <= held_max:
+        if held_max and count <= held_max:  # the whole range is held
             self.ranges[bounds] = found[::-1] if reverse else found
         if batch:
             yield from self._versions_of(batch, depth)

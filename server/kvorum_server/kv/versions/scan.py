@@ -51,7 +51,7 @@ class Marks:
         """Return the marks of the ranges that end like `query`."""
         name = _name_of(query, revision)
         marks = self._marks.pop(name, {})
-        if marks:
+        if marks:  # insert them again, as the most recently used
             self._marks[name] = marks
         return marks
 
@@ -108,7 +108,8 @@ class Budget:
 
     def take(self, size: int) -> bool:
         """Spend one item of `size` bytes, and return whether it fits. The first one always does."""
-        if self._spent and (self.items_left == 0 or size > self.bytes_left):
+        is_exceeded = self.items_left == 0 or size > self.bytes_left
+        if self._spent and is_exceeded:
             return False
         self._spent = True
         self.items_left -= 1
@@ -244,7 +245,9 @@ class RangeScan:
         time_slice = TimeSlice(self._snapshot.clock, seconds)
         if not self._is_counting:
             rows_left = self._fill(rows_left, time_slice)
-        if rows_left <= 0 or (self._is_counting and not self._count(rows_left, time_slice)):
+        if rows_left <= 0:
+            return None
+        if self._is_counting and not self._count(rows_left, time_slice):
             return None
         self.close()
         page = self._page
@@ -275,7 +278,7 @@ class RangeScan:
                 size = page.take(found[0], found[1])
                 if not size:
                     self._is_counting = self._with_total
-                    self._counted = 1
+                    self._counted = 1  # the row that did not fit
                     break
                 rows_left -= size // ROW_BYTES + (values.reads - reads) * READ_ROWS
             rows_left -= 1

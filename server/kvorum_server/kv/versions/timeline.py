@@ -37,7 +37,8 @@ def time_prefix(time_us: int, level: int) -> bytes:
 
 def trailer_of(row: bytes) -> EventTrailer:
     """Return the trailer of the event row `row`. It is empty if the row has none."""
-    # Not one slice: the compiled core fails on a slice whose start is after its end.
+    # This takes two slices, because code compiled with mypyc fails on a slice whose start is after
+    # its end.
     tail = row[events_end(row) :]
     return EventTrailer.FromString(tail[: -TRAILER_LENGTH.size] if tail else b"")
 
@@ -82,10 +83,13 @@ class Timeline:
         self._authors: list[tuple[int, Author]] = []
         self._first_revision = 0
         self._last = EventTrailer()
+        """The trailer of the entry that ends at ``_last_revision``."""
         self._last_revision = 0
         self._total_bytes = 0
         self.records_sizes = False
+        """Whether trailers record the size of the history, from feature level 7."""
         self.records_range_deletes = False
+        """Whether the author of a range delete includes the delete's id."""
         self._user = 0
         self._user_author: Author = NO_AUTHOR
         self.time_us = 0

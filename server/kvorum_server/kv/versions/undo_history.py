@@ -41,6 +41,7 @@ class UndoHistory:
         """0 if undo is disabled."""
         self._oldest = StoredEntry()
         self._oldest_after = self._timed_revision = -1
+        """The compacted revisions for which ``_oldest`` and ``_time_us`` are cached."""
         self._time_us = 0
         self.budget_bytes = config.undo_bytes_max
 
@@ -89,6 +90,7 @@ class UndoHistory:
 
         if not is_kept(due_revision):
             return due_revision
+        # Find the last revision that need not be kept.
         return compacted + bisect_left(range(compacted + 1, due_revision), True, key=is_kept)
 
     def _total_bytes(self) -> int:

@@ -55,6 +55,7 @@ class Changes:
         self._event_prefix = table_prefix(versions.space, Table.EVENT)
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
+        """The position of the first buffered event."""
         self._marks: list[tuple[Position, bytes]] = []
         """The first position and the key of some event rows of the last large revision read."""
         self.oldest_revision = versions.compacted_revision + 1

@@ -305,7 +305,8 @@ class GroupWatches:
                 position = change[0]
                 break
             effort -= 1 + watch_group.deliver(change, changes)
-            if (not is_buffered or changes.values.reads != reads) and time_slice.is_over():
+            has_read_storage = not is_buffered or changes.values.reads != reads
+            if has_read_storage and time_slice.is_over():
                 effort = min(effort, reserve)
         watch_group = self._gather(watch_group, position)
         self._queued += watch_group.take_queued()
@@ -327,6 +328,7 @@ class GroupWatches:
             other = self._watch_groups[merge_position]
             self._remove(other)
             self._queued += watch_group.take_queued()
+            # Move the watches of the smaller group.
             if other.count > watch_group.count:
                 watch_group, other = other, watch_group
             for watch in other.watches():
