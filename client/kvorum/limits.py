@@ -185,6 +185,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
         maximum = limit - math.floor(self._count(previous) * remaining / expiry)
         try:
             with self._client_for(current) as client:
+                # The key is also read during the next window.
                 client.increment(current, amount, maximum=maximum, ttl=2 * expiry)
         except OutOfBounds:
             return False

@@ -103,7 +103,7 @@ class _Listing:
         """Yield pages of the entries after the key `last`. A `limit` of 0 means no limit."""
         table = await self._caller.table("list_level", self._timeout)
         groups = table.groups_of_range(query.range.key, query.range.range_end)
-        query.range.key = max(query.range.key, last)
+        query.range.key = max(query.range.key, last)  # the loop below skips `last` itself
         count = 0
         async for page in _scan.items(self._read_page, groups, query, 0).pages:
             entries = []

@@ -40,7 +40,8 @@ class CircuitBreaker:
         self._reason = reason
         for key in self._probe_keys():
             if key not in self._probes:
-                # The caller's context would keep its variables alive.
+                # The probe outlives the caller, so it must not keep the caller's context variables
+                # alive.
                 self._probes[key] = asyncio.create_task(self._probe(key), context=Context())
 
     def _probe_keys(self) -> list[bytes]:

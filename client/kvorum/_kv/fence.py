@@ -62,7 +62,8 @@ class Fence:
             cluster, key, token = text.split("-")
             fence = cls(bytes.fromhex(cluster), bytes.fromhex(key), int(token))
         except ValueError:
-            fence = cls(b"", b"", 0)
+            fence = cls(b"", b"", 0)  # rejected below
+        # A recipe's key has a zero byte before its kind, before its name and after its name.
         is_recipe = fence._key.startswith(RESERVED) and fence._key.count(RESERVED) == 3
         if not (is_recipe and 0 < fence._token <= INT64_MAX):
             raise InvalidRequest(f"{text!r} is not a fence; pass the result of str(lock.fence)")
@@ -162,7 +163,7 @@ async def find_loss(caller: Caller, fences: Sequence[Fence], timeout: Duration) 
         calls.append(caller.start_query(caller.route(table, fence._key), query, GET, timeout))
     items = await caller.outcomes(calls)
     for fence, item in zip(fences, items, strict=True):
-        if isinstance(item, BaseException):
+        if isinstance(item, BaseException):  # a failed read does not prove a loss
             continue
         if item is None or item.create_revision != fence._token:
             return fence._report_loss(caller)

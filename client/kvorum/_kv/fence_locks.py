@@ -45,7 +45,8 @@ class FenceLocks:
         """Wait until all keys are locked, and return the id of the transaction."""
         self._deadline = max(self._deadline, deadline)
         await asyncio.wait([self._locking], timeout=deadline - asyncio.get_running_loop().time())
-        # If the shared request ends much later than this write, do not wait for its error.
+        # If the shared request's deadline is much later than that of this write, do not wait for
+        # the request's error.
         if not self._locking.done() and deadline + _OVERRUN_SECONDS_MAX < self._deadline:
             raise DeadlineExceeded(_NO_RESPONSE)
         return await asyncio.shield(self._locking)
@@ -92,7 +93,8 @@ class FenceLocks:
 def fence_locks(
     caller: Caller, primary: int, fences: Mapping[int, Sequence[Fence]], *, is_read_only: bool
 ) -> Iterator[FenceLocks]:
-    """Lock `fences` for the block. Unless `is_read_only`, the block commits the transaction.
+    """Lock `fences` for the block. Unless `is_read_only`, the caller must commit the transaction in
+    the block.
 
     Blocks that start together share a read-only transaction, because a node's work grows with the
     square of the number of locks on one key.

@@ -4,9 +4,9 @@ A fence in the command's partition becomes a compare around the command. The key
 is read-locked by a transaction whose primary is the command's partition. The command applies only
 while that transaction is pending (`Submission.within`), and the client then ends the transaction.
 
-The client normally sends that end directly behind the command, without waiting for the response.
-Both then share a log entry, and the key is unlocked before the holder can release its lock. This is
-safe in any order: a command that is overtaken applies nothing, and is retried.
+The client normally sends the transaction's decision directly after the command, without waiting for
+the response. The two then share a log entry, and the key is unlocked before the holder can release
+its lock. This is safe in any order: a command that is overtaken applies nothing, and is retried.
 """
 
 import asyncio
@@ -106,6 +106,7 @@ class _FencedWrite:
             self._remote.setdefault(table.group_of(fence._key), []).append(fence)
         self._local = self._remote.pop(group, [])
         self.is_contended = False
+        """Whether an attempt has conflicted. See `_commit`."""
 
     @property
     def remaining(self) -> float:
@@ -130,9 +131,10 @@ class _FencedWrite:
 
     def _check_support(self, is_old: bool) -> None:
         put = self._operation.put
+        is_unsupported_by_commit = self._arm == "txn" or put.lease or put.ttl_ms
         if not self._caller.dispatcher.has_sessions:
             need = "a client without sessions=False"
-        elif is_old and (self._arm == "txn" or put.lease or put.ttl_ms):
+        elif is_old and is_unsupported_by_commit:
             level = FENCED_COMMANDS_LEVEL
             need = f"feature level {level} ('kvorum cluster level {level}')"
         else:
@@ -174,7 +176,7 @@ class _FencedWrite:
         found = wire.GetResult()
         must_reread = False
         if self._arm != "put" or command.previous:
-            found = await self._get(0)
+            found = await self._get(revision=0)
             # Normally the commit validates this read. That keeps failing for a key that is written
             # often, so after a conflict the key is instead read from the history afterwards.
             if not self.is_contended:
@@ -189,7 +191,7 @@ class _FencedWrite:
                 must_reread = True
         part.writes.append(self._operation)
         if self._arm == "put":
-            part.writes[0].put.previous = False
+            part.writes[0].put.previous = False  # a transaction rejects this option
         batch = wire.CommandBatch()
         others = sorted(self._remote)
         batch.submissions.add(

@@ -15,11 +15,14 @@ class Completion:
     keys: tuple[bytes, ...]
     """The keys to delete, in order."""
     transactions: int = 0
-    """How many have committed or may commit. Unless it is 0, the job's block leaves the job alone.
+    """How many have committed or may commit. Unless this is 0, the exit of the job's `with` block
+    does not delete the job.
     """
     is_committed: bool = False
     failure: KvorumError | None = None
-    """The retryable error of the latest transaction. The job's block then returns the job."""
+    """The retryable error of the latest transaction. If it is set, the exit of the job's `with`
+    block returns the job to the queue.
+    """
 
 
 @runtime_checkable

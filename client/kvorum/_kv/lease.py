@@ -83,7 +83,7 @@ class Lease:
             self._id = self._leases.new_id()
             self._is_open = True
             self._guard.reset(self._loss)
-            if len(table.groups) == 1:
+            if len(table.groups) == 1:  # otherwise each part is granted with its first key
                 try:
                     await self._grant_in(table.groups[0])
                 except BaseException:

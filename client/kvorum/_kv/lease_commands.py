@@ -59,7 +59,8 @@ class LeaseMethods(KeyValue):
             await request.renew_if_late(command, granted)
             return lease
         error = first_error(errors)
-        # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
+        # Undo the grant. Otherwise it could revive a lease with the same id that has ended in some
+        # partitions and still exists in the others.
         if granted and not await request.revoke(lease, granted):
             raise partly_applied(
                 f"could not grant lease {lease} (do not use it; grant a new lease with another "
@@ -252,7 +253,7 @@ class LeaseMethods(KeyValue):
                 count += len(page)
                 for info in page:
                     found.setdefault(info.id, []).append(info)
-                    query = Query()
+                    query = Query()  # the request for the next page
                     query.leases.after = info.id
         first = sorted(found.items())[: limit or None]
         merged = [_merge_parts(parts) for _, parts in first]
@@ -260,7 +261,7 @@ class LeaseMethods(KeyValue):
 
 
 def _new_id(caller: Caller) -> int:
-    return caller.environment.randomness.getrandbits(SHOWN_LEASE_BITS) or 1
+    return caller.environment.randomness.getrandbits(SHOWN_LEASE_BITS) or 1  # 0 is not a valid id
 
 
 def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
@@ -316,7 +317,9 @@ class _Broadcast:
         return results, errors
 
     async def renew_if_late(self, grant: Submission, groups: Collection[int]) -> None:
-        """Restart the TTL if `grant` took much of it, as it can behind a large delete."""
+        """Restart the TTL if `grant` took a third of it or more, as can happen behind a large
+        delete.
+        """
         seconds = self.remaining()
         ttl = grant.lease_grant.ttl_ms / 1000
         elapsed = self._timeout - seconds

@@ -90,8 +90,8 @@ class LeaseKeeper:
         return self.caller.environment.clock()
 
     async def renew_if_late(self, group: int, lease: int, *, ttl: float, since: float) -> float:
-        """Renew `lease` if its grant, sent at `since`, took much of `ttl`, as it can behind a large
-        delete. Return the time from which `ttl` counts.
+        """Renew `lease` if its grant, sent at `since`, took half of `ttl` or more, as can happen
+        behind a large delete. Return the time from which `ttl` counts.
         """
         caller = self.caller
         now = self.now()
@@ -207,7 +207,7 @@ class LeaseKeeper:
     def resume(self) -> None:
         """Continue the renewals in the running event loop, if the previous one was closed."""
         with suppress(WrongLoop):
-            self.caller.connections.check_loop()
+            self.caller.connections.check_loop()  # calls `_on_new_loop` if the loop has changed
 
     def _on_new_loop(self) -> None:
         """Repeat the requests that were in flight when the previous event loop was closed."""

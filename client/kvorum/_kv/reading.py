@@ -85,7 +85,7 @@ class ReadMethods(ClientBase):
         if revision:
             point = as_point(revision, "revision")
             timeline = await Timeline.of(self._caller, name, b"", timeout, "get")
-            (message.revision,) = (await timeline.at(point)).values()
+            (message.revision,) = (await timeline.at(point)).values()  # one key has one group
         if max_staleness is not None:
             allow_staleness(query, max_staleness)
         table = self._caller.dispatcher.table

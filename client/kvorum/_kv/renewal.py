@@ -47,9 +47,11 @@ class KeptAliveLease:
         self.ttl = ttl
         self.ended = ended
         self.is_kept = False
+        """Whether `Renewals` renews the lease, which is neither lost nor released."""
         self.is_overdue = False
         """Whether `overdue` has reported a loss, which a late renewal must not undo."""
         self.is_renewing = False
+        """Whether a renewal is in flight."""
         self.was_missing = False
         """Whether the revocation found that another client had revoked the lease."""
         self.expires_at = 0.0
@@ -64,7 +66,8 @@ class KeptAliveLease:
 
     def overdue(self, now: float) -> str | None:
         """Return the reason for the loss if the lease is still kept but its TTL has passed."""
-        if not self.is_kept or (now < self.expires_at and not self.is_overdue):
+        is_valid = now < self.expires_at and not self.is_overdue
+        if not self.is_kept or is_valid:
             return None
         self.is_overdue = True
         return f"it could not be renewed within its ttl of {self.ttl:g} s"

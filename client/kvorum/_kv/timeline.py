@@ -28,7 +28,7 @@ UNIX_TIMES = range(10**9, 10**13)
 
 def unix_time_hint(revision: int) -> str:
     """Return the end of an error message about a `revision` that may be meant as a time."""
-    seconds = revision if revision < 10**11 else revision // 1000
+    seconds = revision if revision < 10**11 else revision // 1000  # a larger one is in milliseconds
     return f"; for a Unix time, write @{seconds}" if revision in UNIX_TIMES else ""
 
 
@@ -45,7 +45,9 @@ def as_point(value: int | Time, name: str) -> int | datetime:
 
 
 async def item_at(get: Callable[[int], Awaitable[Item | None]], revision: int) -> Item | None:
-    """Return `get(revision)`, also if `revision` is compacted but its version is retained."""
+    """Return `get(revision)`, even if `revision` is compacted, provided that the key has not
+    changed between `revision` and the oldest readable revision.
+    """
     try:
         return await get(revision)
     except Compacted as error:
@@ -139,7 +141,7 @@ class Timeline:
         query = Query()
         route = self.caller.dispatcher.route(group)
         query.history.key, query.history.range_end = self.key, self.range_end
-        query.history.after_revision = INT64_MAX
+        query.history.after_revision = INT64_MAX  # no change is listed
         return (await self.caller.query(route, query, HISTORY, self.timeout)).compacted_revision
 
     async def _check_own_clock(self, point: RelativeTime) -> None:

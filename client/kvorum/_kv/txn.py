@@ -132,7 +132,7 @@ class TxnMethods(ClientBase):
     @staticmethod
     def version(key: Bytes, *, end: Bytes | None = None) -> Field:
         """Return an operand that stands for a key's version in a txn condition. The version is the
-        number of writes to the key, or 0 if the key is absent.
+        number of writes since the key was created, or 0 if the key is absent.
 
         Args:
             key: The key.

@@ -117,7 +117,7 @@ async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline
     seconds = deadline - asyncio.get_running_loop().time()
     calls = [caller.start_query(route, read.query, _RANGE, seconds) for read in reads]
     for read, page in zip(reads, await caller.finish_all(calls), strict=True):
-        page.revision = read.result.revision
+        page.revision = read.result.revision  # keep the revision of the txn
         read.result.CopyFrom(page)
 
 
@@ -138,7 +138,8 @@ def _truncated(
 ) -> Iterator[tuple[int, wire.Range, wire.RangeResult]]:
     """Yield the position, the request and the result of each truncated get or count."""
     for position, (operation, result) in enumerate(steps):
-        if result.range.next_key and (operation.range.count_only or not operation.range.range_end):
+        is_get_or_count = operation.range.count_only or not operation.range.range_end
+        if result.range.next_key and is_get_or_count:
             yield position, operation.range, result.range
 
 

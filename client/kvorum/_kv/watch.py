@@ -138,7 +138,9 @@ class Watch:
                 )
 
     async def _begin(self) -> tuple[Reader, Pump[WatchedFrame]]:
-        """Start the watch if necessary. Return its event buffer and the pump of its stream."""
+        """Start the watch if necessary. Return its event buffer and the `Pump` that drives its
+        stream.
+        """
         self._connections.check_process()
         if self._reader is None:
             if self._start_task is None or self._start_task.cancelled():
@@ -195,7 +197,7 @@ class Watch:
             )
         if min(start_revisions.values()) < 1:
             raise InvalidRequest(f"from_revision is {given}; the first revision is 1")
-        as_int64(max(start_revisions.values()), "from_revision")
+        as_int64(max(start_revisions.values()), "from_revision")  # raises if it is too large
         return start_revisions
 
     def _create(self, group: int, revision: int) -> WatchCreate:

@@ -318,6 +318,7 @@ class WriteMethods(ClientBase):
         has_lifetime = lease is not None or ttl is not None
         if keep_ttl and has_lifetime:
             raise InvalidRequest("give only one of keep_ttl, lease and ttl")
+        # An absent key has no lease to keep.
         put.ignore_lease = bool(keep_ttl) and expected is not None
         if lease is not None:
             table = await self._caller.table("txn", timeout)
@@ -380,7 +381,9 @@ class WriteMethods(ClientBase):
             first = wire.Put(key=name, value=b"%d" % by, ttl_ms=as_ttl_ms(ttl))
             # A txn creates an absent key with its TTL, and increments an existing key. If `by` is
             # out of bounds, the key cannot be created, so a plain increment is enough.
-            if (minimum is None or minimum <= by) and (maximum is None or by <= maximum):
+            is_too_low = minimum is not None and by < minimum
+            is_too_high = maximum is not None and by > maximum
+            if not (is_too_low or is_too_high):
                 txn = wire.Txn(
                     compares=[is_unchanged(name, None).message],
                     success=[wire.Operation(put=first)],

@@ -1,10 +1,10 @@
 """Limit how many callers of one `Lock` object wait in the cluster.
 
 Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
-limits. The callers beyond `ADMITTED_MAX` are *deferred*: they wait in the process, in order, and
-share what the admitted callers find. Their timeouts start once the lock is known to be taken, and
-they fail together in an outage. A holder does not count as admitted, so a stuck holder cannot block
-them after `break_lock`.
+limits. The callers beyond `ADMITTED_MAX` are *deferred*: they wait in the process, in order, until
+they are *admitted*. Their timeouts start once an admitted caller finds the lock taken, and they
+fail together with an admitted caller in an outage. A holder does not count as admitted, so a stuck
+holder cannot block the deferred callers after `break_lock`.
 """
 
 import asyncio
@@ -64,7 +64,7 @@ class Admission:
                         self._fail_deferred(error)
                         raise
                 # The object's other callers use some of the user's leases or watches, and will
-                # free them. That is a reason to wait, with fewer of both, rather than to fail.
+                # free them. Instead of failing, wait and admit only one caller at a time.
                 self._capacity = 1
                 waiter.turn.clear()
                 self._begin_deferred()

@@ -204,7 +204,7 @@ class DoubleBarrier:
                         begin()
             if contender.key not in state:
                 contender.lose()
-                return
+                return  # the caller registers again
             if not contender.is_held:
                 raise LeaseLost(f"the lease expired while entering the barrier {self._name!r}")
         except BaseException:

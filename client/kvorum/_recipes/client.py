@@ -26,6 +26,7 @@ class UpdateTurn:
     def __init__(self) -> None:
         self.lock = asyncio.Lock()
         self.owner: object = None
+        """The thread or task that holds `lock`, or None."""
         self.item: Item | None = None
         self.since = float("-inf")
 

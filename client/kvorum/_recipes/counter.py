@@ -116,7 +116,7 @@ class Counter:
 
     async def _update(self, by: int, timeout: Duration | None) -> int:
         """Add `by` with a read and a compare-and-set, and return the sum."""
-        as_int64(by, "by")
+        as_int64(by, "by")  # raises if `by` is invalid
 
         def add(value: bytes | None) -> bytes:
             old = _number(self._name, value)

@@ -29,7 +29,7 @@ class Hold:
         is_block: Whether a `with` block or a decorated call releases the hold.
         is_released: Whether it has been released. A block's hold stays registered until the block
             exits, so that the exit cannot release the hold of another block.
-        disowned_at: The lock's `acquisitions` when `owned` reported the loss, or None.
+        disowned_at: The value of `LockState.acquisitions` when `owned` reported the loss, or None.
         successor: The hold that a child task has acquired after a release inside the block.
     """
 
@@ -56,7 +56,7 @@ class Hold:
         return self.is_anonymous(caller) and self.lock.has_rival(self)
 
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
-        """Return whether the owner of this disowned hold makes the call `caller` inside it."""
+        """Return whether `caller` runs inside the function that acquired this disowned hold."""
         # Without a release, the hold lasts until the function that acquired it returns or calls
         # `acquire` again. Until then, its callees may be using values that it read under the lock.
         # For `acquire`, the innermost function is skipped, because its new call replaces the hold.
@@ -109,7 +109,8 @@ class LockState:
     def has_rival(self, hold: Hold) -> bool:
         """Return whether a call that seems to come from `hold` may come from another holder.
 
-        That needs a lost holder and a valid one. If each has its own executor, they never meet.
+        That needs a lost holder and a valid one. If each has its own executor, they never share a
+        thread.
         """
         for other in (*self.claimed(), *self.releasable()):
             is_opposite = other.contender.is_held != hold.contender.is_held
@@ -120,9 +121,10 @@ class LockState:
     def match_releases(self) -> list[Hold]:
         """Return the holds that `unmatched_releases` must have ended, and subtract their number.
 
-        After a break, such a release comes from the lost holder or from its successor. To end the
-        successor's hold could admit a second holder. To end the lost one could give its holder the
-        successor's token. Both therefore stay until further releases settle the question.
+        After `break_lock` or an expiry, such a release comes from the lost holder or from its
+        successor. To end the successor's hold could admit a second holder. To end the lost one
+        could give its holder the successor's token. Both holds therefore stay until further
+        releases show which of them have ended.
         """
         if not self.unmatched_releases:
             return []

@@ -181,7 +181,8 @@ async def break_hold(
     except LeaseNotFound:
         if await client.get(RecipeKey(key), timeout=timeout) is None:
             return None
-        # A node reports the lease of another user as missing.
+        # The key still exists, so its lease does too. A node reports the lease of another user as
+        # missing.
         raise PermissionDenied(
             f"another user holds {name!r}; break it as that user, or with write access to all keys"
         ) from None

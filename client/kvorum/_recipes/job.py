@@ -72,6 +72,7 @@ class Job:
 
         Raises:
             LeaseLost: The job has been lost.
+            InvalidRequest: A transaction has already finished the job.
         """
         taken = self._require_taken()
         if taken.completion.is_committed:

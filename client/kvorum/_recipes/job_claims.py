@@ -2,7 +2,8 @@
 
 Jobs and waiting consumers are both ordered by arrival, and the k-th consumer gets the k-th free
 job. Every consumer sees both lists, so consumers that arrive together claim different jobs. A
-consumer that finds free jobs and no waiting consumer claims one without registering.
+consumer that finds free jobs and no waiting consumer claims one without registering, which is
+called a *direct claim*.
 
 A claim is a txn that checks that the job is still free. The reads before it therefore need not wait
 for transactions, and a client that dies during a commit does not stop the other consumers.
@@ -66,7 +67,9 @@ class Claims:
         self._ttl_ms = ttl_ms
         self._keys_read = KEYS_READ
         self._expects_free_job = True
-        """False while takes have to wait, when trying a direct claim would waste a read."""
+        """Whether to try a direct claim first. It is False after a take had to wait, because the
+        attempt would probably waste a read.
+        """
 
     async def claim(self, timer: TakeTimer) -> Taken | None:
         """Claim a job, and leave `timer` paused. Return None if the lease is lost."""
@@ -170,7 +173,10 @@ class Claims:
                             return taken
                         timer.resume()
                     # Events cannot reveal the jobs beyond the keys read, so read again.
-                    if len(lines) >= keys_read and (not jobs or contender.key in lines):
+                    may_be_truncated = len(lines) >= keys_read
+                    # Consumers sort before jobs, so if a job was read, a missing consumer is gone.
+                    needs_more_keys = not jobs or contender.key in lines
+                    if may_be_truncated and needs_more_keys:
                         break
                     if not jobs:
                         timer.begin()

@@ -28,6 +28,7 @@ from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
 PAUSE_MS_MAX = 600_000
 """The pause between deliveries doubles up to this value, unless `retry_delay` is longer."""
 JITTER_SHARE = 0.25
+"""The largest random addition to a pause, as a fraction of that pause."""
 ERROR_BYTES_MAX = 1000
 WARNING_DELIVERIES = 5
 """The delivery at which a queue without retry options logs a warning."""
@@ -87,7 +88,7 @@ class Deliveries:
         async with timer.running(f"no job arrived in {self.name}"):
             while True:
                 taken = await self._claims.claim(timer)
-                if taken is None:
+                if taken is None:  # the lease was lost, so register again
                     continue
                 # This check at the claim also counts the deliveries that killed their consumers.
                 if not 0 < policy.deliveries_max < taken.deliveries:

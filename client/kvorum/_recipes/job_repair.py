@@ -165,7 +165,7 @@ class Repair:
         described = []
         for job in jobs:
             payload, counter, claim, delayed, failed = (items[prefix + job] for prefix in prefixes)
-            if payload is None:  # it has been finished meanwhile
+            if payload is None:  # it has been finished since it was listed
                 continue
             state: JobState = "waiting"
             error = b""

@@ -1,4 +1,4 @@
-"""Move delayed jobs into the line of their queue when they are due.
+"""Move delayed jobs into the line of their queue (see `job_keys`) when they are due.
 
 Consumers do this, so the cluster needs no scheduler. A take first checks for due jobs, unless its
 client has just done so. While takes are waiting, one task of their client sleeps until the earliest
@@ -24,9 +24,9 @@ from kvorum._types import Duration, ScanResult
 from kvorum_proto.command_pb2 import CommandBatch, Query
 
 CHECK_SECONDS = 0.2
-"""The shortest time between two checks of one client, and so the delay that a job may add."""
+"""The minimum time between a client's checks while no job is due, and so how late a job may be."""
 SLEEP_SECONDS_MAX = 30.0
-"""The longest sleep until a due time, because the leader's clock may be corrected meanwhile."""
+"""The longest sleep until a due time, because the leader's clock may be corrected at any time."""
 ERROR_PAUSE_SECONDS = 1.0
 FIRST_READ_SHARE = 0.1
 """The share of the client's timeout after which a take stops waiting for an optional request."""
@@ -79,7 +79,8 @@ class Schedule:
     async def check(self) -> None:
         """Move the jobs that are due, unless a check has just ended.
 
-        The jobs in the line must not depend on this, so a slow check continues in the background.
+        A slow check continues in the background, so that it does not delay the jobs that are
+        already in the line.
         """
         if check := self._current_check():
             patience = FIRST_READ_SHARE * self._client.caller.seconds(None)
@@ -159,7 +160,7 @@ class Schedule:
         except LimitExceeded:
             if len(due) == 1:
                 raise
-            self._moves_max = len(due) // 2
+            self._moves_max = len(due) // 2  # the cluster has a lower limit on txns
             return False
         return response.succeeded
 

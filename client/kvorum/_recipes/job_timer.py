@@ -22,6 +22,7 @@ class TakeTimer:
     def __init__(self, seconds: float | None, grace_seconds: float) -> None:
         self._seconds = seconds
         self._grace_seconds = grace_seconds
+        """How long the expiry may be postponed while `expects_job` returns True."""
         self._limit = asyncio.timeout(None)
         self._alarm: asyncio.TimerHandle | None = None
         self._expiry: asyncio.Task[None] | None = None

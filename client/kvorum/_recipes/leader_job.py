@@ -64,7 +64,7 @@ async def _finishes_before(stop: Stop, call: Awaitable[object]) -> bool:
     async def poll() -> None:
         while not stop.is_set():
             await asyncio.sleep(STOP_POLL_SECONDS)
-        limit.reschedule(0)
+        limit.reschedule(0)  # a deadline in the past cancels `call`
 
     try:
         async with asyncio.timeout(None) as limit:

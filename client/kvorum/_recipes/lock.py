@@ -154,7 +154,7 @@ class Lock:
             return True
         if not (hold.is_block or hold.is_disowned):
             hold.guard = self._new_guard()  # frees the shared guard for later holds
-            hold.guard.reset(hold.contender.loss)
+            hold.guard.reset(hold.contender.loss)  # `lost` keeps reporting this hold's loss
             self._client.holds.disown(hold)
         return False
 
@@ -292,7 +292,7 @@ class Lock:
         return hold.contender.token
 
     async def try_acquire(self) -> bool:
-        """Acquire the lock only if no other client holds it or waits for it.
+        """Acquire the lock only if that is possible without waiting for other clients.
 
         Returns:
             Whether the lock was acquired.
@@ -324,7 +324,7 @@ class Lock:
                 if blocking:
                     contender = await self._wait(caller, timeout)
                 else:
-                    contender = await self._join(None)
+                    contender = await self._join(begin=None)
         finally:
             if contender is None:
                 caller.retire()
@@ -336,7 +336,8 @@ class Lock:
         contender.depth += 1
         self._client.holds.add(hold)
         pinned = self._pinned
-        if pinned is not None and (pinned.is_released or pinned.contender is not contender):
+        is_reentry = pinned is not None and not pinned.is_released and pinned.contender is contender
+        if not is_reentry:
             self._pinned = None  # the application now uses this copy as an ordinary lock
         return hold
 
@@ -355,7 +356,8 @@ class Lock:
             return None
         # A lock that is not reentrant joins the wait queue, unless this object has a loss that
         # `owned` has not reported. That case raises `LockLost` below.
-        if not self._reentrant and (outer.lock is not self._state or outer.is_disowned):
+        may_have_unreported_loss = outer.lock is self._state and not outer.is_disowned
+        if not (self._reentrant or may_have_unreported_loss):
             return None
         if outer.is_disowned and not outer.encloses(caller, is_block=is_block):
             outer.owner.functions = []  # a later call of the same function is not inside the hold
@@ -465,7 +467,7 @@ class Lock:
             hold = inherited_hold(acquired, caller)
         if hold is not None:
             if hold.is_block:
-                hold.guard.exit(None)
+                hold.guard.exit(None)  # a release does not report a loss
             await self._release(hold)
         elif releasable := self._state.releasable():
             # The caller is unrelated, so `match_releases` decides which hold ends, and when.
@@ -564,7 +566,7 @@ class Lock:
         if hold is None or hold.is_released:
             return None if error else self._not_held()
         failure = hold.guard.exit(error) if hold.is_block else None
-        hold.is_block = False
+        hold.is_block = False  # the block has exited, so `_end` may unregister the hold
         await self._release(hold)
         # If another client has revoked the lease since its last renewal, only the release shows it.
         if error is None and failure is None and (reason := hold.contender.loss()):

@@ -62,6 +62,7 @@ def _checked_result(function: Callable[..., Any], result: object) -> object:
         result.close()  # avoids a warning that it was never awaited
         kind = "coroutine"
     elif isinstance(result, ContextDecorator | AsyncContextDecorator) and hasattr(result, "gen"):
+        # Only the result of a `contextmanager` or `asynccontextmanager` function has `gen`.
         kind = "context manager"
     elif inspect.isasyncgen(result) or _is_unstarted_generator(result):
         kind = "generator"

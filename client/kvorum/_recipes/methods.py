@@ -366,7 +366,8 @@ class RecipeMethods(KeyValue):
             The former holder, without its age; None if no client has this token.
 
         Raises:
-            InvalidRequest: The token is that of a waiter.
+            InvalidRequest: The token is that of a waiter. A semaphore's waiters cannot be
+                distinguished from its holders, so they are removed without an error.
             PermissionDenied: Another user is the holder, and this user may not write all keys.
 
         Example::
@@ -497,7 +498,8 @@ class RecipeMethods(KeyValue):
             cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
                 the blocking `Client`.
             retry_delay: The seconds for which a job is delayed after its block has raised. The
-                delay doubles with each delivery, up to ten minutes. Other jobs proceed meanwhile.
+                delay doubles with each delivery, up to ten minutes, and is randomly extended by up
+                to 25%. Other jobs are not delayed.
             deliveries_max: The number of deliveries after which a job is kept as failed.
 
         Returns:
@@ -636,7 +638,7 @@ def blocking_run_as_leader(
     """Run the synchronous `function` while this client is the leader of the election `name`."""
 
     def with_twin(leadership: Leadership) -> T:
-        leadership._record_owner()
+        leadership._record_owner()  # so that the function's thread owns the leadership
         try:
             return function(BlockingLeadership(leadership, self._local()._thread))
         except Exception as error:

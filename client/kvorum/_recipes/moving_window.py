@@ -1,9 +1,9 @@
 """The moving window of a rate limit: one key that lists the recent hits.
 
 The key is updated by compare-and-set, so concurrent hits would conflict. A client therefore has one
-update per window in flight. The hits that arrive meanwhile form the next batch, which needs one
-read and at most one write. A batch is fixed before its read, so no hit is rejected for a state that
-is older than the hit.
+update per window in flight. The hits that arrive during that update form the next batch, which
+needs one read and at most one write. A batch is fixed before its read, so no hit is rejected for a
+state that is older than the hit.
 
 The batches run in a separate task, so that a cancelled hit does not affect the others.
 """
@@ -90,7 +90,7 @@ class MovingWindows:
             now = self._clock()
             hits = recent_hits(item, now - seconds)
             decisions, costs = _admit(batch, sum(cost for _, cost in hits))
-            if not costs:
+            if not costs:  # there is nothing to write
                 break
             if budget.is_exhausted:
                 raise DeadlineExceeded(

@@ -34,7 +34,7 @@ Change: TypeAlias = Callable[[bytes | None], Bytes | Awaitable[Bytes | None] | N
 @traced("", "_client.caller")
 class Optimistic:
     """Updates one key by optimistic concurrency control: it reads the value, computes a new one,
-    and retries if another client wrote the key meanwhile. It counts attempts and conflicts.
+    and retries if another client wrote the key in between. It counts attempts and conflicts.
 
     Created by `AsyncClient.optimistic`; do not construct it directly. If a large share of the
     attempts conflict, a lock is more efficient; for integers, `AsyncClient.increment` never

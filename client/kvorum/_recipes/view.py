@@ -52,8 +52,8 @@ class View(Mapping[bytes, Item]):
 
     If the user loses read permission or is deleted, the updates stop permanently. Every access to
     the items then raises `PermissionDenied` or `Unauthenticated` until the view is left. In a
-    forked child, the first access reloads a view of `Client`; one of `AsyncClient` raises
-    `ClientClosed`.
+    forked child, a view of `Client` is reloaded on its first access, and a view of `AsyncClient`
+    raises `ClientClosed`.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class View(Mapping[bytes, Item]):
         await self._watch.close()
         await asyncio.wait([follower])
         if not follower.cancelled():
-            follower.result()
+            follower.result()  # raises an unexpected error of the task
 
     async def _load(self, staleness_ms_max: int | None) -> None:
         watch = self._make_watch()
@@ -220,7 +220,7 @@ class View(Mapping[bytes, Item]):
             async with asyncio.timeout(seconds):
                 await self._reach(revision, seconds)
         except TimeoutError as late:
-            if isinstance(late, KvorumError):
+            if isinstance(late, KvorumError):  # `DeadlineExceeded` is also a `TimeoutError`
                 raise
             raise DeadlineExceeded(
                 "the view (a local cache of keys) did not catch up with the cluster within "
@@ -241,7 +241,7 @@ class View(Mapping[bytes, Item]):
         else:
             wanted = dict.fromkeys(groups, revision)
         pause = 0.0
-        # A place is the next revision that the watch will deliver.
+        # `places` has the next revision that the watch will deliver.
         while any(self._watch.places[group] <= last for group, last in wanted.items()):
             if self._error is not None:
                 raise self._error
@@ -291,7 +291,7 @@ class KeyWithItem(bytes):
     """A key that also carries its value and metadata, in the `item` attribute.
 
     `BlockingView.keys` returns such keys, so that `dict(view)` is a consistent snapshot even if the
-    view changes meanwhile.
+    view changes during the copy.
     """
 
     item: Item

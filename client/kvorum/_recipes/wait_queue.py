@@ -29,7 +29,7 @@ from kvorum._types import Duration, Participant, ScanResult
 from kvorum_proto.command_pb2 import Query, Range, RangeResult
 
 RECENT_SECONDS = 2.0
-"""How long after a failed try the next one starts with a read."""
+"""For this long after a non-blocking acquisition has failed, the next one starts with a read."""
 FAILED_TRIES_MAX = 1024
 
 

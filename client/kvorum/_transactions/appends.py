@@ -26,7 +26,8 @@ async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> 
         due_ms = times[queue] + delay_ms if delay_ms else None
         payload, *others = queue._appends(value, due_ms)
         # All keys of a job need the same suffix. Without `shares_suffix`, a node numbers the puts
-        # of each prefix separately, which fails because delayed jobs have their own prefix.
+        # of each prefix separately. Delayed jobs have their own prefixes, so the numbers would
+        # differ.
         for put in others:
             put.shares_suffix = may_share or bool(delay_ms)
         puts += [payload, *others]

@@ -201,7 +201,7 @@ class Coordinator:
             self.phase = Phase.FINISHED
         elif self.phase is Phase.SETTLE:
             # The primary group knows of no commit, but its record of a commit may have expired,
-            # for example while this machine was suspended. The second query checks for that.
+            # for example while this machine was suspended. The phase CONFIRM checks for that.
             self.phase = Phase.CONFIRM
         elif response == ABORTED:
             self.phase = Phase.FINISHED

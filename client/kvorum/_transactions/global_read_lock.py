@@ -53,7 +53,7 @@ async def global_read_lock(
     deadline = asyncio.get_running_loop().time() + lifetime
     until = clock() + lifetime  # unlike the loop's clock, this one runs during a suspend
     parts = {group: TransactionPart(everything=True) for group in groups}
-    # A group does not drop a prepared transaction while its reservation is in force.
+    # A group does not abort a prepared transaction while its reservation is in force.
     reservation = Reservation(caller, parts)
     identity = await new_identity(caller, primary, deadline, reservation.ticket)
     coordinator = ThreePhaseCoordinator(identity, parts)

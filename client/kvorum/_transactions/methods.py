@@ -162,6 +162,7 @@ class TransactionMethods(KeyValue):
                 t = Transaction(
                     caller,
                     protocol,
+                    # No timeout of its own: `retries` has the deadline of all attempts.
                     math.inf,
                     retries=retries,
                     is_repeated=may_repeat,
@@ -179,7 +180,7 @@ class TransactionMethods(KeyValue):
                         return result
                 except RETRIED as error:
                     if error.__context__ is not None and is_interrupt(error):
-                        raise  # the function's cleanup after a time limit has failed
+                        raise  # the function's cleanup after an interrupt has failed
                     last_error = error
                     attempted = t._attempted
                     if attempted and not t._parts.has_writes:

@@ -200,7 +200,7 @@ class Parts:
     def agree(self, group: int, revision: int) -> bool:
         """Fix the snapshot of `group` at `revision` if it has none. Return whether the two match.
 
-        Two concurrent first reads can return different revisions; the later one is then retried.
+        Two concurrent first reads can return different revisions; the later read is then retried.
         """
         return self._revisions.setdefault(group, revision) == revision
 

@@ -102,7 +102,7 @@ class Reservation:
 
     def release(self) -> None:
         """Release the reservation, without waiting for the responses."""
-        self._send(sorted(self._requested), 0.0)
+        self._send(sorted(self._requested), hold_seconds=0.0)
         self._requested.clear()
 
     @property
@@ -151,5 +151,5 @@ def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPar
             keys.scans.add(key=scan.key, range_end=scan.range_end)
         written = (getattr(write, write.WhichOneof("operation") or "") for write in part.writes)
         for key in sorted(write.key for write in written):
-            keys.writes.add().delete.key = key
+            keys.writes.add().delete.key = key  # only the key matters, not the kind of write
     return stripped

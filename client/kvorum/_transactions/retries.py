@@ -104,9 +104,9 @@ class Retries:
             return False
         if self._reservation.is_for(parts):
             return True
-        # The written keys may depend on the values read, such as "order/<counter>". Competitors
-        # that are about to yield can lock those for a moment. Therefore, tolerate a few attempts
-        # that read the reserved keys but write other keys.
+        # The written keys may depend on the values read, such as "order/<counter>". Competing
+        # transactions can lock those keys briefly before they yield. Therefore, tolerate a few
+        # attempts that read the reserved keys but write other keys.
         self._mismatches += 1
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 

@@ -88,7 +88,8 @@ async def apply_txn(client: TransactionMethods, txn: Txn, holding: Holding = Non
 async def delete_atomically(
     client: TransactionMethods, keys: DeleteRange, holding: Holding = None
 ) -> DeleteRangeResult | None:
-    """Delete all of `keys`, or delete nothing and return None if that requires batches.
+    """Delete all of `keys`, or delete nothing and return None if the caller must delete them in
+    batches.
 
     Batches cannot be fenced, so with `holding` such a range raises an error instead.
     """
@@ -110,7 +111,7 @@ async def delete_atomically(
     with suppress(Conflict, DiskFull, InvalidRequest, Locked, PermissionDenied, TransactionAborted):
         # Read outside of the transaction, so that a busy key causes no conflict.
         names = [item.key async for item in found]
-        if 0 < len(names) <= DELETED_KEYS_MAX:
+        if 0 < len(names) <= DELETED_KEYS_MAX:  # an empty range is left to the caller too
             async with client.transaction() as t:
                 for name in names:
                     t.delete(name)

@@ -359,8 +359,8 @@ class Transaction:
     ) -> None:
         """Store a value when the transaction commits.
 
-        The options exclude each other, and need feature level 7. Without one, the key does not
-        expire, even if it did before.
+        `lease`, `ttl` and `keep_ttl=True` exclude each other, and need feature level 7. Without one
+        of them, the key does not expire, even if it had a lease or TTL before.
 
         Args:
             key: The key.
@@ -386,7 +386,7 @@ class Transaction:
             as_ttl_ms(ttl)  # reject an invalid value now instead of at the commit
         lease = asynchronous(lease)
         if lease is not None:
-            as_int64(index(lease), "lease")
+            as_int64(index(lease), "lease")  # reject an invalid id now instead of at the commit
         if keep_ttl is None and lease is None and ttl is None and name in self._parts.expiring:
             warn_application(
                 "put removes the ttl or lease of a key that the transaction has read, so the key "
@@ -482,7 +482,8 @@ class Transaction:
 
         This implies `holding=job`. After the commit, leaving the job's block has no effect. After
         `UnknownOutcome`, the job is delivered again only if the transaction did not commit. After
-        an error such as `Conflict`, the job returns even if its block catches the error.
+        an error such as `Conflict`, the job returns to the queue even if its block catches the
+        error.
 
         Args:
             job: A `Job` of the same client. Its block must enclose the commit.
@@ -512,7 +513,7 @@ class Transaction:
         with self._writing:
             self._check_open()
             self._parts.write(key, write)
-        self._expect_commit(key[:60])
+        self._expect_commit(key[:60])  # the warning quotes the start of the key
 
     def _expect_commit(self, written: object) -> None:
         """Arrange a warning in case the transaction is garbage collected without being entered."""
@@ -573,7 +574,8 @@ class Transaction:
             completion = self._completions.pop()
             completion.transactions -= 1
             self._returned.append(completion)
-        # An application that catches its own error, or one about the data, has handled the job.
+        # If the application catches its own error or one in `_ABOUT_THE_DATA`, it has handled the
+        # job. After any other error, the job must be delivered again.
         failure = None
         if isinstance(error, KvorumError) and not isinstance(error, _ABOUT_THE_DATA):
             failure = error
@@ -609,6 +611,7 @@ class Transaction:
         is_unrelated = isinstance(error, _UNRELATED_TO_READS) or is_interrupt(error)
         if is_unrelated or not self._parts.has_observed:
             return
+        # Without writes, `_end` only validates the reads.
         self._parts.writes.clear()
         self._parts.jobs.clear()
         try:
@@ -724,7 +727,7 @@ class Transaction:
                 coordinator.answered(await send_round(self._caller, messages, seconds))
         finally:
             send_last_message(self._caller, primary, coordinator.last_message())
-        # In two phases, the primary has applied its part before it responds.
+        # In two-phase commit, the primary has applied its part before it responds.
         unconfirmed = [group for group in parts if group != primary or protocol == "3pc"]
         appending = [group for group in unconfirmed if parts[group].shares_appends]
         await until_appended(self._caller, self._identity, appending, deadline)
