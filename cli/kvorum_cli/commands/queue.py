@@ -122,7 +122,7 @@ def pop(
 ) -> int:
     """Process the next job of a queue with COMMAND.
 
-    COMMAND reads the job from standard input. If it fails, the job returns to its original
+    COMMAND reads the job from standard input. If COMMAND fails, the job returns to its original
     position. Without COMMAND, the job is printed and marked as done. Waits for a job, for at most
     --timeout if given, and exits with 1 if none arrives.
 
@@ -274,7 +274,8 @@ def _cells(job: JobInfo) -> tuple[str, ...]:
 def remove(name: str, job: int) -> None:
     """Delete the job with the ID JOB.
 
-    The worker of a running job cannot finish it. Exits with 1 if the queue has no such job.
+    If the job is running, its worker can no longer mark it as done. Exits with 1 if the queue has
+    no such job.
     """
     if not call(lambda client: client.queue(name_of(name)).remove(job), name):
         raise Stop(Exit.NOT_FOUND, f"{as_typed(name)} has no job {job}; see 'kvorum queue list'")
@@ -293,7 +294,8 @@ def remove(name: str, job: int) -> None:
 def retry(name: str, job: int | None) -> None:
     """Return the failed jobs to a queue.
 
-    With JOB, return only that job, which may also be delayed. Exits with 1 if it is neither.
+    With JOB, return only that job, or end its delay if it is delayed. Exits with 1 if JOB is
+    neither failed nor delayed.
     """
     count = call(lambda client: client.queue(name_of(name)).retry(job), name)
     if job is not None and not count:

@@ -48,7 +48,7 @@ from kvorum_proto.user_files import decode_text
 TEXT_BYTES_MAX = 8 << 20
 """The maximum size of the input of ``kvorum txn``.
 
-The largest value fits, even if every byte is written as a four-character escape.
+A value of the default ``value_bytes_max`` fits, even if every byte is a four-character escape.
 """
 
 
@@ -135,6 +135,8 @@ def operations_that_ran(program: Txn, result: TxnResult) -> Sequence[Operation]:
 def result_lines(program: Txn, result: TxnResult) -> Iterator[str]:
     """Yield the name of the branch that ran, and then the result of each operation."""
     branch = "then" if result.succeeded else "else"
+    # `apply_txn` runs a txn that is too large or spans partitions as a transaction. The result then
+    # has no revision.
     commit = f"revision {result.revision}" if result.revision else "as a transaction"
     yield f"{branch}, {commit}"
     for operation, outcome in zip(

@@ -121,10 +121,10 @@ class Directory:
             link.unwanted |= link.is_dead(now)
 
     def forget(self) -> list[Link]:
-        """Remove and return the links whose addresses are neither configured, a member's nor in
-        DNS.
+        """Remove and return the links to obsolete addresses.
 
-        A link stays while it is opening or has requests in flight. The caller must remove the
+        An address is obsolete if it is not configured, not in the member list and not in DNS. A
+        link stays while it is opening or has requests in flight. The caller must remove the
         returned links from its routes.
         """
         if not self._may_forget:
@@ -186,6 +186,7 @@ class Directory:
         priorities = self._priorities
         if not priorities:
             return links
+        # SRV priorities have 16 bits, so the default exceeds all of them.
         lowest = min((priorities.get(link.address, 1 << 16) for link in links), default=0)
         return [link for link in links if priorities.get(link.address, lowest) <= lowest]
 
@@ -284,8 +285,9 @@ class Directory:
         """
         if not self.has_costly_dials or route.any_replica:
             return False
-        # That node may be unreachable only for this client, or the list of replicas may be
-        # outdated. Try the others when an election should have ended, or before the call times out.
+        # The hint may never come: this client may be unable to reach the node that voted, or its
+        # list of replicas may be outdated. Stop waiting when an election should have ended, or
+        # before the call times out.
         if route.steps >= FAST_STEPS or route.has_used_half_of_timeout(now):
             return False
         replicas = self.replicas(route.group)
@@ -316,7 +318,7 @@ class Directory:
             self._holders[route.group] = tuple(others)
         if route.is_spread:
             route.rejections.setdefault(link, NodeHealth()).eject(now)
-            if route.target is None:
+            if route.target is None:  # the load balancer chooses the next node
                 return
         # The route has already moved to another node, so this rejection is outdated.
         if route.target is not None and route.target is not link:

@@ -61,7 +61,10 @@ class Reader:
         """Completed when the watch has events or has ended. None if no task waits."""
 
     def read(self) -> Event | None:
-        """Remove and return the next event of `taken`, or None. Any one thread may call this."""
+        """Remove and return the next event of `taken`, or None.
+
+        Any thread may call this, but only one at a time.
+        """
         # Do not call any function here, not even popleft(). Python can run a signal handler after a
         # call. If the handler raised KeyboardInterrupt, a removed event would never be returned.
         self.last_feed = None  # the previous event is processed; a resumed watch need not repeat it
@@ -198,6 +201,7 @@ class NodeFeeds:
         """The latest progress notification of each group."""
         self.received_at = now
         self.probed_at = now
+        """When a progress notification was last requested to test a quiet stream."""
 
     def put(self, feed: Feed) -> None:
         """Queue a request to resume `feed` at its position."""

@@ -13,9 +13,10 @@ LIFETIME_SECONDS_MAX = 30.0
 async def new_identity(
     caller: Caller, primary: int, deadline: float, ticket: bytes = b""
 ) -> TransactionId:
-    """Return the id of a commit attempt that expires at `deadline`, a time of the event loop.
+    """Return the id of a new commit attempt.
 
-    The id starts with `ticket`, by which nodes recognize the attempt's reservation.
+    The attempt expires at the event loop time `deadline`, or after `LIFETIME_SECONDS_MAX` if that
+    is sooner. The id starts with `ticket`, by which nodes recognize the attempt's reservation.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))

@@ -34,8 +34,8 @@ class LockInfo:
         kind: "lock", "read_write_lock", "semaphore" or "election".
         name: The name, without the client's namespace.
         mode: "read" or "write" for a read-write lock; otherwise empty.
-        state: "holding", "leader" or "waiting". After a semaphore's first client it is "holding or
-            waiting", because the number of permits is not stored.
+        state: "holding", "leader" or "waiting". All clients of a semaphore except the first are
+            "holding or waiting", because the number of permits is not stored.
         owner: The lock's `owner`, or the candidate's value.
         token: The fencing token.
         lease: The id of the client's lease.
@@ -113,10 +113,11 @@ async def list_locks(
 
 
 class _Ages:
-    """Dates tokens, which are revisions, by bisecting the time on their leader's clock.
+    """Finds the age of fencing tokens, which are revisions.
 
-    The bisections in one group share their queries. The history of each key would instead cost a
-    search of all retained changes.
+    A time query returns the revision at a given time on the leader's clock, so a binary search over
+    time finds when a token was issued. The searches in one group share their queries. Reading the
+    history of each key instead would scan all retained changes.
     """
 
     def __init__(self, client: RecipeClient, timeout: Duration | None) -> None:
@@ -135,7 +136,7 @@ class _Ages:
         while high - low > AGE_PRECISION_US:
             middle = (low + high) // 2
             result = await self._at(key, middle)
-            if result.misdated_revision:
+            if result.misdated_revision:  # a wrong clock has made the time ambiguous
                 return info
             if result.revision < info.token:
                 low = middle
@@ -160,7 +161,8 @@ async def break_hold(
     """Implement `AsyncClient.break_lock`.
 
     Each acquisition has its own lease, so revoking it cannot affect a successor. Deleting the key
-    instead would go unnoticed by the holder, whose fenced writes could also keep the key locked.
+    would not work as well: the holder would not notice it, and the holder's fenced writes to other
+    partitions read-lock the key, which could block the delete.
     """
     found = await _read(client, name, timeout)
     key = next((key for key, info in found.items() if info.token == token), None)

@@ -12,7 +12,8 @@ def undo_since(nodes: Iterable[NodeStatus]) -> str | None:
     dated = [group for node in nodes for group in node.groups if group.history_since]
     if not dated:
         return None
-    # A partition that was never compacted was empty before its first write.
+    # Only compacted partitions set a limit. Any other partition can revert to a time before its
+    # first write, when it was empty. Without a limit, report the cluster's first write.
     limits = [group.history_since for group in dated if group.compacted_revision]
     since = max(limits) if limits else min(group.history_since for group in dated)
     return datetime.fromtimestamp(math.ceil(since), UTC).isoformat()

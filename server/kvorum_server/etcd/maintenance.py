@@ -76,6 +76,7 @@ class MaintenanceService:
     async def _status(self, context: Context, request: etcd.StatusRequest) -> etcd.StatusResponse:
         status = self._node_status()
         header = context.header()
+        # The sizes in `status` count only files, which lack the most recent writes.
         unflushed_bytes = self._node.engine.data_size().unflushed_bytes
         response = etcd.StatusResponse(
             header=header,

@@ -238,8 +238,8 @@ class NodeCore:
         one.
         """
         self._inbox.append(event)
-        # A commit index that no read waits for only has to precede later events. It needs no turn
-        # of its own, which would be expensive for each forwarded write.
+        # Each forwarded write reports a commit index, and a turn for each would be expensive.
+        # Unless a read waits for that index, the report stays queued until the next turn.
         if not isinstance(event, CommitReported) or event.is_awaited:
             self._turn_soon()
 
@@ -388,6 +388,7 @@ class NodeCore:
             self._check_addresses()
             self._log_quota()
             self._leaderless.check(now)
+            # Peers use the log's end to detect a restart from an old copy of the data directory.
             if self._sent_log_end != self.wal.durable_end:
                 self._sent_log_end = self.wal.durable_end
                 self.peers.send_log_end()
@@ -448,8 +449,8 @@ class NodeCore:
         address = self.member.address()
         if address:
             _, known = self.manager.directory.addresses()[self.manager.identity]
-            # Do not resend an address that the cluster already has: that would undo 'kvorum member
-            # move'.
+            # `moved_to` stays in effect until it is called with "". Clear it once the catalog has
+            # the address, or it would overwrite a later 'kvorum member move'.
             should_announce = address != known and not self._is_taken(address)
             self.manager.moved_to(address if should_announce else "")
             if not self._has_warned:
