@@ -49,8 +49,6 @@ class RecipeClient(KeyValue):
         """When a non-blocking acquisition last failed, by the lock's key prefix."""
         self.schedules: dict[bytes, Schedule] = {}
         """The delayed jobs of the queues in use, by key prefix."""
-        self.cancelled_jobs: dict[bytes, None] = {}
-        """The keys of the latest jobs whose blocks were cancelled."""
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
         """Return the key prefix of the recipe `name` in the client's namespace."""

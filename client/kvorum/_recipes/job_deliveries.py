@@ -33,7 +33,10 @@ ERROR_BYTES_MAX = 1000
 WARNING_DELIVERIES = 5
 """The delivery at which a queue without retry options logs a warning."""
 UNFINISHED = b"the job has used its deliveries; its last consumer may have crashed"
-CANCELLED_MAX = 1024
+UNCOUNTED_MAX = 3
+"""The number of cancellations of a job that do not count as failures. Without a limit, a job that
+always exceeds its worker's time limit would be delivered indefinitely.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +135,7 @@ class Deliveries:
         policy = self._policy
         if not policy.is_set:
             return []
-        if _is_cancellation(error) and self._is_first_cancellation(taken):
+        if _is_cancellation(error) and await self._may_uncount(taken):
             return [self._uncount(taken)]
         if 0 < policy.deliveries_max <= taken.deliveries:
             return self.keys.fail(taken.job, _text_of(error))
@@ -143,19 +146,12 @@ class Deliveries:
         now_ms = await leader_time_ms(self.client, self.keys, None)
         return self.keys.delay(taken.job, now_ms + pause_ms, _text_of(error))
 
-    def _is_first_cancellation(self, taken: Taken) -> bool:
-        """Record the cancellation of a job, and return whether it is the first in this client.
-
-        A worker that is stopping does not take the job again. A second cancellation therefore comes
-        from a time limit around the job's block, and the job must not be delivered indefinitely.
-        """
-        cancelled = self.client.cancelled_jobs
-        key = self.keys.job + taken.job
-        is_first = key not in cancelled
-        cancelled[key] = None
-        if len(cancelled) > CANCELLED_MAX:
-            del cancelled[next(iter(cancelled))]
-        return is_first
+    async def _may_uncount(self, taken: Taken) -> bool:
+        """Return whether fewer than `UNCOUNTED_MAX` deliveries of the job were not counted."""
+        counter = await self.client.get(self.keys.deliveries + taken.job)
+        # Every claim adds 1 to the counter's value and version. Undoing a claim subtracts 1 from
+        # the value, and adds 1 to the version.
+        return counter is not None and (counter.version - taken.deliveries) // 2 < UNCOUNTED_MAX
 
     def _uncount(self, taken: Taken) -> Increment:
         return Increment(self.keys.deliveries + taken.job, -1)

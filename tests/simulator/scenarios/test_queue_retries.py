@@ -111,15 +111,20 @@ def test_time_limit_around_the_block_does_not_retry_a_job_forever():
         async with queue.take():
             await asyncio.sleep(60)
 
-    async def program(kv):
-        queue = kv.queue("q", deliveries_max=2)
-        await queue.put("job")
-        for _ in range(3):
-            with suppress(TimeoutError):
-                await asyncio.wait_for(hang(queue), 1)
-        assert await states(queue) == [(b"job", "failed", 2)]
+    async def program(process):
+        expected = [("waiting", 0)] * 3 + [("waiting", 1), ("failed", 2)]
+        async with process.client() as operator:
+            await operator.queue("q").put("job")
+            for _ in range(2):
+                for state in expected:
+                    # Each run has a new client, as with `timeout 1 kvorum queue pop`.
+                    async with process.client() as kv:
+                        with suppress(TimeoutError):
+                            await asyncio.wait_for(hang(kv.queue("q", deliveries_max=2)), 1)
+                    assert await states(operator.queue("q")) == [(b"job", *state)]
+                assert await operator.queue("q").retry() == 1
 
-    run_client(program, partitions=1)
+    run_processes(program, config=QUIET_CONFIG)
 
 
 @pytest.mark.parametrize("is_registered", [False, True])
