@@ -40,6 +40,11 @@ HOPS_MAX = 3
 RETRY_TICKS_MIN = 20
 """The minimum wait before a retry. It grows to twice the latest response time."""
 
+EARLY_RETRIES_MAX = 32
+"""The number of dropped calls to one group that are retried at the next tick. Further calls wait
+for the retry interval, because a group without a leader rejects them all again.
+"""
+
 CALL_TIMEOUT_TICKS = 120
 """The age at which a call is forgotten. Long election timeouts extend it.
 
@@ -104,10 +109,13 @@ class GroupRequests:
         self._deferred_requests: dict[bytes, int] = {}
         """The tick at which each deferred request may be sent again, by name."""
         self._retry_ticks = RETRY_TICKS_MIN
+        self._early_retries: dict[GroupId, int] = {}
+        """The number of calls to each group that were dropped since the last tick."""
 
     def tick(self) -> None:
         """Expire retry timers and unanswered calls. The sender of a call must resend it."""
         self._ticks += 1
+        self._early_retries.clear()
         for number, call in list(self._calls.items()):
             age = self._ticks - call.begun_at
             if age < self._retry_ticks:
@@ -188,12 +196,15 @@ class GroupRequests:
 
     def _send(self, number: int, call: GroupRequest, target: NodeId | None, outbox: Outbox) -> None:
         """Send `call` to `target`. Without a target, drop it; a deferred request is then retried at
-        the next tick.
+        the next tick, up to ``EARLY_RETRIES_MAX``.
         """
         if target is None:
             del self._calls[number]
             if call.deferred in self._deferred_requests and not call.is_overdue:
-                self._deferred_requests[call.deferred] = self._ticks + 1
+                dropped = self._early_retries.get(call.group, 0)
+                self._early_retries[call.group] = dropped + 1
+                if dropped < EARLY_RETRIES_MAX:
+                    self._deferred_requests[call.deferred] = self._ticks + 1
             return
         call.hops += 1
         self._deliver(target, call.group, GroupCall(number, call.commands), outbox)

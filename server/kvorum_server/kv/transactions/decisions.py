@@ -22,6 +22,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.levels import SKIP_UNSETTLED_LEVEL
 from kvorum_server.kv.rows import DECIDED_KEY, DECIDED_ROW, PARTICIPANT
+from kvorum_server.kv.transactions.backlog import Backlog
 from kvorum_server.kv.versions.scan import Budget
 from kvorum_server.state_machine import DeferredRequest
 from kvorum_server.storage.overlay import Overlay
@@ -45,7 +46,15 @@ class Decision(NamedTuple):
 class Decisions:
     """The outcome records of one group."""
 
-    __slots__ = ("_end", "_oldest_completed", "_overlay", "_prefix", "retention_ms", "unsettled")
+    __slots__ = (
+        "_backlog",
+        "_end",
+        "_oldest_completed",
+        "_overlay",
+        "_prefix",
+        "retention_ms",
+        "unsettled",
+    )
 
     def __init__(self, *, space: int, overlay: Overlay, retention_ms: int) -> None:
         self._overlay = overlay
@@ -54,6 +63,10 @@ class Decisions:
         self._end = table_end(space, Table.DECIDED)
         self.unsettled = self._load()
         """The records with unfinished participants, by transaction id."""
+        self._backlog = Backlog()
+        for number, decision in self.unsettled.items():
+            for group in decision.participants:
+                self._backlog.add(number, group)
         self._oldest_completed = 0
         """A lower bound on the ``not_after`` of the completed records, which saves the leader
         searches for expired ones. It differs between replicas.
@@ -75,6 +88,13 @@ class Decisions:
         row = DECIDED_ROW.pack(outcome, since, identity.primary)
         row += b"".join(map(PARTICIPANT.pack, participants))
         self._overlay.put(self._key(identity), row)
+        before = self.unsettled.get(identity.number)
+        if before is not None:
+            for group in before.participants:
+                if group not in participants:
+                    self._backlog.discard(identity.number, group)
+        for group in participants:
+            self._backlog.add(identity.number, group)
         if participants:
             self.unsettled[identity.number] = Decision(identity, outcome, since, participants)
         else:
@@ -90,8 +110,9 @@ class Decisions:
             self.record(identity, outcome, since, left)
 
     def deferred_requests(self, in_flight: Container[bytes]) -> Iterator[DeferredRequest]:
-        """Yield a ``Finish`` request for each unfinished participant, unless it is `in_flight`."""
-        for number, decision in self.unsettled.items():
+        """Yield the next ``Finish`` requests for unfinished participants, unless `in_flight`."""
+        for number in self._backlog.select(self.unsettled):
+            decision = self.unsettled[number]
             for participant in decision.participants:
                 name = number + PARTICIPANT.pack(participant)
                 if name not in in_flight:
@@ -122,8 +143,8 @@ class Decisions:
             if len(row) == DECIDED_ROW.size:  # completed
                 old.append(key)
             elif level >= SKIP_UNSETTLED_LEVEL:
-                # While a participant is down, its unsettled records (at most transactions_max)
-                # would use up the budget before the scan reaches a completed one.
+                # While a participant is down, its unsettled records would use up the budget before
+                # the scan reaches a completed one.
                 continue
             budget.keys_left -= 1
         for key in old:

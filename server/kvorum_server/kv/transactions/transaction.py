@@ -50,6 +50,7 @@ from kvorum_server.kv.commands.operations import Operations
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import PREPARED_ROW
 from kvorum_server.kv.sessions.lease import LeaseTable
+from kvorum_server.kv.transactions.backlog import Backlog
 from kvorum_server.kv.transactions.decisions import Decisions
 from kvorum_server.kv.transactions.intents import Intents
 from kvorum_server.kv.transactions.lock_queue import LockQueue
@@ -74,6 +75,7 @@ class Transactions:
     """A group's transaction state and the handlers of its transaction commands."""
 
     __slots__ = (
+        "_backlog",
         "_config",
         "_decisions",
         "_forgotten_before",
@@ -123,8 +125,12 @@ class Transactions:
         self._phases = Phases(group=group, space=space, overlay=overlay, config=config)
         self._prepared: dict[bytes, Prepared] = {}
         """The unfinished transactions, oldest first."""
+        self._backlog = Backlog()
+        """Those that use two-phase commit, by primary."""
         for number, prepared, part in sorted(self._load_prepared(), key=lambda row: row[1].since):
             self._prepared[number] = prepared
+            if number not in self._phases:
+                self._backlog.add(number, prepared.identity.primary)
             locks.add(number, part, prepared.since)
             self.intents.reserve(part, 1)
         self._decisions = Decisions(
@@ -203,6 +209,8 @@ class Transactions:
         kept.part.scans.extend(prepare.part.scans)
         if prepare.participants:  # three-phase commit
             self._phases.begin(prepare, self.stamp)
+        else:
+            self._backlog.add(identity.number, identity.primary)
         if self._versions.timeline.time_us:  # only an entry with a time records authors
             kept.author.CopyFrom(self._author(identity))
         self._prepared[identity.number] = Prepared(identity, self.stamp, kept.author)
@@ -250,7 +258,8 @@ class Transactions:
         used three-phase commit.
         """
         number = identity.number
-        _, since, author = self._prepared.pop(number)
+        stored, since, author = self._prepared.pop(number)
+        self._backlog.discard(number, stored.primary)
         part = self.locks.held[number]
         self.locks.remove(number)
         self._overlay.delete(self._prepared_prefix + number)
@@ -501,7 +510,8 @@ class Transactions:
         """
         yield from self._decisions.deferred_requests(in_flight)
         patience_ms = self._config.transaction_patience_ms
-        for number, prepared in self._prepared.items():
+        for number in self._backlog.select(self._prepared):
+            prepared = self._prepared[number]
             is_old = log_time - prepared.since >= patience_ms
             if is_old and number not in self._phases and number not in in_flight:
                 yield _outcome_request(number, prepared.identity)

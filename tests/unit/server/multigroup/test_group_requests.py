@@ -7,10 +7,11 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config
 from kvorum_server.events import Proposed
-from kvorum_server.multigroup.group_requests import RETRY_TICKS_MIN
+from kvorum_server.multigroup.group_requests import EARLY_RETRIES_MAX, RETRY_TICKS_MIN
 from kvorum_server.multigroup.leadership import hand_over
 from kvorum_server.replica.batching import busy_result
 from kvorum_server.types import AppendRequest, GroupAnswer, GroupCall, GroupId
+from tests.unit.server.kv.transaction_setup import decide
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
@@ -148,6 +149,34 @@ def test_call_to_busy_leader_is_retried_at_next_tick() -> None:
     cluster.message_filter = lambda sent: sent
     cluster.tick(2)
     assert other_value(cluster) == b"2"
+
+
+def test_many_rejected_calls_are_not_all_retried_at_next_tick() -> None:
+    cluster = two_leaders()
+    calls = []
+
+    def reject(sent: list[Sent]) -> list[Sent]:
+        left = []
+        for one in sent:
+            sender, target, envelope = one
+            if isinstance(envelope.message, GroupCall) and envelope.group == OTHER:
+                calls.append(envelope)
+                answer = GroupAnswer(envelope.message.number, busy_result(1))
+                one = (cluster.named(target), sender.identity, replace(envelope, message=answer))
+            left.append(one)
+        return left
+
+    cluster.message_filter = reject
+    leader = leader_of(cluster, PRIMARY)
+    aborts = [decide(name=str(one), commit=False) for one in range(EARLY_RETRIES_MAX + 5)]
+    leader.propose(*aborts)
+    cluster.settle()
+    assert len(calls) == len(aborts)
+    cluster.tick()
+    assert len(calls) == len(aborts) + EARLY_RETRIES_MAX
+    cluster.message_filter = lambda sent: sent
+    cluster.tick(RETRY_TICKS_MIN + 3)
+    assert list(leader.manager.replicas[PRIMARY].machine.deferred_requests(0, ())) == []
 
 
 def test_call_result_is_kept_until_log_has_capacity() -> None:
