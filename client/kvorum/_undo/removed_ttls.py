@@ -61,8 +61,11 @@ class Removal(NamedTuple):
     lease: int = 0
     deadline: int = 0
     """The log time at which the key would have expired, or 0 if too little time remains."""
-    shorter_lease: int = 0
-    """The lease that the key got instead, if that ends before `deadline`."""
+    shorter_leases: tuple[int, ...] = ()
+    """Of the lease that the key got instead and its latest one, those that end before `deadline`.
+
+    The undo of a bulk change compares the former with the removed lease, and a revert the latter.
+    """
 
 
 class RemovedTtls:
@@ -111,7 +114,7 @@ class RemovedTtls:
         if not old.lease or new.lease in (0, old.lease):
             return False
         removal = await self._removal_of(old)
-        return (removal.lease, removal.shorter_lease) == (old.lease, new.lease)
+        return removal.lease == old.lease and new.lease in removal.shorter_leases
 
     def warnings(self) -> Iterator[str]:
         """Yield why keys were skipped, except for those that would have expired anyway."""
@@ -147,12 +150,15 @@ async def _first_removals(timeline: Timeline, starts: Mapping[int, int]) -> dict
         return removals
     for group, after in starts.items():
         clock: TtlClock | None = None
+        latest: dict[bytes, tuple[int, int]] = {}  # the last lease of each key, and its deadline
         # The changes come newest first, so the oldest one of each key remains.
         async for change in timeline.changes(
             group, after=after, keys_only=True, allow_compacted=True
         ):
             item = change.item
             leases = change.leases
+            if item.lease:
+                latest.setdefault(item.key, (item.lease, leases.deadline))
             if change.author.expired:
                 removals[item.key] = Removal(item.mod_revision)
             elif leases.removed_lease:
@@ -161,7 +167,8 @@ async def _first_removals(timeline: Timeline, starts: Mapping[int, int]) -> dict
                 deadline = leases.removed_deadline
                 if clock.ttl_until(deadline) is None:
                     deadline = 0
-                shorter = item.lease if leases.deadline < deadline else 0
+                successors = (item.lease, leases.deadline), latest.get(item.key, (0, 0))
+                shorter = tuple(lease for lease, end in successors if lease and end < deadline)
                 removals[item.key] = Removal(
                     item.mod_revision, leases.removed_lease, deadline, shorter
                 )

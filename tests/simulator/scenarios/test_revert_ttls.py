@@ -121,6 +121,24 @@ def test_same_value_is_reverted_only_if_its_ttl_was_shortened():
     run_client(program)
 
 
+@pytest.mark.parametrize("earlier_ttl", [None, 20, 100], ids=["deleted", "shortened", "refreshed"])
+def test_ttl_that_was_shortened_after_another_change_is_reverted(earlier_ttl):
+    async def program(kv):
+        await kv.put("s/key", "same", ttl=100)
+        point = await kv.restore_point(prefix="s/")
+        await asyncio.sleep(10)
+        if earlier_ttl:
+            await kv.put("s/key", "same", ttl=earlier_ttl)
+        else:
+            await kv.delete("s/key")
+        await kv.put("s/key", "same", ttl=20)
+        for writes in (1, 0):
+            assert (await kv.revert(prefix="s/", to=point, with_ttl=True)).writes == writes
+        assert await remaining(kv, "s/key") == pytest.approx(90, abs=1)
+
+    run_client(program)
+
+
 def test_key_that_expires_after_the_preview_is_not_revived():
     async def program(kv):
         await kv.put("s/long", "", ttl=100)
