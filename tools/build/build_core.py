@@ -38,7 +38,7 @@ MODULES = (
     *("consensus/progress", "consensus/quorum", "consensus/reads", "consensus/freshness"),
     *("kv/commands/admission", "kv/commands/locks", "kv/commands/operations"),
     *("kv/commands/sweep", "kv/commands/txn", "kv/machine"),
-    *("kv/queries", "kv/rows", "kv/sessions/lease"),
+    *("kv/queries", "kv/rows", "kv/sessions/deadline_heap", "kv/sessions/lease"),
     *("kv/sessions/owners", "kv/sessions/request_ids", "kv/sessions/session"),
     *("kv/transactions/decisions", "kv/transactions/intents", "kv/transactions/lock_queue"),
     *("kv/transactions/transaction", "kv/versions/cache", "kv/versions/compaction"),

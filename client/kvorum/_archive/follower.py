@@ -349,8 +349,6 @@ class Archiver:
         # nothing changed for some time after that segment, so storing the step keeps that time
         # restorable. A damaged chain could not restore it anyway.
         if problem and self._idle and not self._tail.is_damaged:
-            # A gap follows, and would start at the last stored segment. The idle step proves that
-            # nothing changed for some time after that, so storing it keeps that time restorable.
             if not await self._save_idle(self._idle):
                 return
             self._tail = replace(self._tail, problem=problem)  # storing has replaced the tail

@@ -11,7 +11,7 @@ Applying a command never reads a node's clock.
 """
 
 from collections.abc import Iterator
-from heapq import heapify, heappop, heappush, merge
+from heapq import merge
 from itertools import islice
 
 from kvorum_proto.command_pb2 import CommandBatch, ErrorCode, LeaseKeepAlive, Put, Submission
@@ -20,6 +20,7 @@ from kvorum_server.cluster_limits import RAISE_REMEDY, STEP_KEYS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID, STAMP
+from kvorum_server.kv.sessions.deadline_heap import DeadlineHeap
 from kvorum_server.kv.sessions.lease_state import LeaseState, lease_in, lease_row
 from kvorum_server.kv.sessions.owners import Owners
 from kvorum_server.kv.sessions.session import POSITION_BITS
@@ -40,11 +41,7 @@ ID_OFFSET_BITS = 42
 """The position of the partition's number in a generated lease id."""
 
 HEAP_POPS_MAX = 4096
-"""The maximum number of deadline heap entries that one search for expired leases examines."""
-
-HEAP_SLACK = 64
-"""The extra entries that the deadline heap may have, so that a small heap is rarely rebuilt."""
-
+"""The deadline heap entries that one search for expired leases, or one cleaning, examines."""
 
 TIMESTAMP_INTERVAL_MS = 3000
 """How often an idle group with leases appends a log entry that records the time.
@@ -179,9 +176,7 @@ class LeaseTable:
         self._private = sum(lease.is_private for lease in self._leases.values())
         """The number of private leases in memory. They were created below feature level 7."""
         self.owners = _owners_of(self._leases)
-        self._heap: list[tuple[int, int]] = []
-        """The (deadline, id) of the leases in memory. It may also have outdated entries."""
-        self._rebuild_heap()
+        self._heap = DeadlineHeap(self._leases)
 
     def set_limits(self, config: Config) -> None:
         """Switch to raised limits."""
@@ -259,6 +254,8 @@ class LeaseTable:
                 self._overlay.delete(key)
             else:
                 self._overlay.put(key, lease_row(lease))
+        # Cleaning must outpace the entries that the changes have added.
+        self._heap.clean(HEAP_POPS_MAX + 4 * len(self._changed))
         self._changed.clear()
         self._indexed_keys.clear()
         self._ttls.store()
@@ -488,19 +485,21 @@ class LeaseTable:
         heap = self._heap
         found: dict[int, int] = {}
         for _ in range(HEAP_POPS_MAX):
-            if not heap or heap[0][0] > log_time or len(found) == self.due_max:
+            if len(found) == self.due_max:
                 break
-            _, identity = heappop(heap)
+            identity = heap.pop(log_time)
+            if identity is None:
+                break
             lease = self._leases.get(identity)
             if lease is None:
                 continue
             due_at = self._due_at(identity, lease)
             if due_at > log_time:
-                heappush(heap, (due_at, identity))
+                heap.push(due_at, identity)
             else:
                 found[identity] = due_at
         for identity, deadline in found.items():
-            heappush(heap, (deadline, identity))
+            heap.push(deadline, identity)
         earliest = min(found.values()) if found else log_time
         self.lag_ms = max(log_time - earliest, self._ttls.lag_ms(log_time))
         # Granted leases come first, so that a backlog of keys with a TTL does not delay the next
@@ -554,11 +553,7 @@ class LeaseTable:
             # A renewal does not update the heap, so a heap entry may be earlier than its lease's
             # deadline. The method `due` corrects such an entry when it pops it.
             if before is None or was_postponed or lease.deadline < before.deadline:
-                heappush(self._heap, (lease.deadline, identity))
-        # Entries of deleted leases and duplicate entries accumulate. Drop them once they make up
-        # more than half of the heap.
-        if len(self._heap) > 2 * len(self._leases) + HEAP_SLACK:
-            self._rebuild_heap()
+                self._heap.push(lease.deadline, identity)
 
     def _put_key(self, row_key: bytes, row: bytes | None) -> None:
         """Write the row that attaches a key to a lease, or delete it if `row` is None."""
@@ -568,10 +563,6 @@ class LeaseTable:
             self._overlay.delete(row_key)
         else:
             self._overlay.put(row_key, row)
-
-    def _rebuild_heap(self) -> None:
-        self._heap = [(lease.deadline, identity) for identity, lease in self._leases.items()]
-        heapify(self._heap)
 
     def _load(self) -> dict[int, LeaseState]:
         """Load the leases from storage. Raises DamagedRows if a key's lease is missing."""
@@ -606,7 +597,7 @@ class LeaseTable:
         # The heap depends on the order of past changes, so it cannot be compared with one built
         # from storage. Check its properties instead.
         heap_deadlines: dict[int, int] = {}
-        for deadline, identity in self._heap:
+        for deadline, identity in self._heap.entries():
             heap_deadlines[identity] = min(deadline, heap_deadlines.get(identity, deadline))
         for identity, lease in self._leases.items():
             assert heap_deadlines[identity] <= self._due_at(identity, lease), (
@@ -615,7 +606,6 @@ class LeaseTable:
             assert lease.keys or not (lease.is_ending or lease.is_private), (
                 "the lease outlived its keys"
             )
-        assert len(self._heap) <= 2 * len(self._leases) + HEAP_SLACK, "the heap is too large"
 
 
 def _owners_of(leases: dict[int, LeaseState]) -> Owners:

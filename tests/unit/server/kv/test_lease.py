@@ -6,7 +6,8 @@ from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID
-from kvorum_server.kv.sessions.lease import HEAP_POPS_MAX, HEAP_SLACK
+from kvorum_server.kv.sessions.deadline_heap import SLACK
+from kvorum_server.kv.sessions.lease import HEAP_POPS_MAX
 from kvorum_server.storage.rows import DamagedRows, escape, table_prefix
 from kvorum_server.storage.rows import Table as Rows
 from tests.unit.server.kv.lease_setup import Table
@@ -74,10 +75,11 @@ def test_generated_lease_id_is_unused() -> None:
 def test_heap_does_not_grow_with_short_lived_leases() -> None:
     table = Table()
     table.grant(1, 10**9)
-    for _ in range(10 * HEAP_SLACK):
+    for _ in range(10 * SLACK):
         leases = table.begin(0)
         leases.end(leases.grant(0, 10**9))
         table.finish()
+    assert len(table.leases._heap.entries()) <= 2 + SLACK
     assert table.leases.due(10**9) == [1]
 
 

@@ -1,0 +1,64 @@
+"""Orders the leases in memory by deadline, without work that grows with their number."""
+
+from heapq import heapify, heappop, heappush
+from typing import Final
+
+from kvorum_server.kv.sessions.lease_state import LeaseState
+
+SLACK: Final = 64
+"""The extra entries that the heap may have, so that a small heap is rarely cleaned."""
+
+
+class DeadlineHeap:
+    """A heap of (deadline, lease id) that has at least one entry for each of `leases`.
+
+    An entry may be earlier than its lease's deadline, and duplicates and the entries of deleted
+    leases accumulate. ``clean`` drops them in steps: it starts a new heap and moves the valid
+    entries there. Until it has finished, both heaps are searched.
+    """
+
+    __slots__ = ("_heap", "_leases", "_moved", "_old")
+
+    def __init__(self, leases: dict[int, LeaseState]) -> None:
+        self._leases = leases
+        self._heap = [(lease.deadline, identity) for identity, lease in leases.items()]
+        heapify(self._heap)
+        self._old: list[tuple[int, int]] = []
+        self._moved: set[int] = set()
+        """The leases whose entry in `_old` has been moved, so that duplicates are dropped."""
+
+    def entries(self) -> list[tuple[int, int]]:
+        return self._heap + self._old
+
+    def push(self, deadline: int, identity: int) -> None:
+        heappush(self._heap, (deadline, identity))
+
+    def pop(self, log_time: int) -> int | None:
+        """Remove the earliest entry and return its id, unless it is later than `log_time`.
+
+        If that lease exists, the caller must push it again.
+        """
+        heap = self._heap
+        if self._old and (not heap or self._old[0] < heap[0]):
+            heap = self._old
+        if not heap or heap[0][0] > log_time:
+            return None
+        return heappop(heap)[1]
+
+    def clean(self, count: int) -> None:
+        """Examine up to `count` entries, if more than half of all entries were useless."""
+        if not self._old:
+            self._moved.clear()
+            if len(self._heap) <= 2 * len(self._leases) + SLACK:
+                return
+            self._old = self._heap
+            self._heap = []
+        for _ in range(min(count, len(self._old))):
+            # Removing the last item of the list keeps the rest a heap.
+            identity = self._old.pop()[1]
+            lease = self._leases.get(identity)
+            if lease is not None and identity not in self._moved:
+                self._moved.add(identity)
+                self.push(lease.deadline, identity)
+        if not self._old:
+            self._moved.clear()
