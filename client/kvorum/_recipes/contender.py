@@ -16,14 +16,22 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from kvorum._core.results import TXN
+from kvorum._core.results import PUT, TXN
 from kvorum._errors import DeadlineExceeded, Locked, Unavailable, UnknownOutcome
 from kvorum._kv.fence import Fence, own_fence
 from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._types import Participant
-from kvorum_proto.command_pb2 import CommandBatch, PutResult, Range, RangeResult, Result
+from kvorum_proto.command_pb2 import (
+    CommandBatch,
+    Put,
+    PutResult,
+    Range,
+    RangeResult,
+    Result,
+    Submission,
+)
 
 T = TypeVar("T")
 
@@ -42,6 +50,7 @@ class Contender:
         "_loss",
         "depth",
         "ended",
+        "hands_over",
         "kept_lease",
         "key",
         "seen",
@@ -62,6 +71,8 @@ class Contender:
         """The results of the range reads in the txn that created the key."""
         self.depth = 0
         """The number of unreleased holds of a lock that use this entry."""
+        self.hands_over = False
+        """Whether `leave` reports to the next waiter that no key is ahead of this one."""
         self._loss: str | None = None
         self._listeners: list[Callable[[str], None]] = []
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -88,6 +99,8 @@ class Contender:
 
     async def leave(self) -> None:
         """Revoke the lease, and wait until its key is deleted or the cluster is unreachable."""
+        if self.hands_over and self.is_held:
+            self._announce_handover()
         if groups := await self._leases.give_up(self.kept_lease):
             # The revocation skips a key that a fenced write in another partition has locked.
             caller = self._leases.caller
@@ -95,6 +108,14 @@ class Contender:
         if self.kept_lease.was_missing:
             # The lease had already ended, so the hold was lost before this release.
             self.lose()
+
+    def _announce_handover(self) -> None:
+        """Rewrite the key unchanged. If that fails or is late, the next waiter reads the queue."""
+        caller = self._leases.caller
+        # These options make the put fail instead of recreating a deleted key.
+        put = Put(key=self.key, ignore_value=True, ignore_lease=True)
+        route = caller.dispatcher.route(self.kept_lease.group)
+        caller.send_and_forget(route, Submission(put=put), PUT)
 
     def fence(self, key: bytes, token: int) -> Fence:
         """Return the fence of `key`, which was created with this lease at the revision `token`."""

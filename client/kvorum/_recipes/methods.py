@@ -232,7 +232,7 @@ class RecipeMethods(KeyValue):
         prefix = self._recipes.prefix_of("lock", name)
         return Lock(
             self._recipes,
-            WaitQueue(self._recipes, prefix, [prefix]),
+            WaitQueue(self._recipes, prefix, [prefix], hands_over=True),
             f"the lock {name!r}",
             ttl=ttl,
             timeout=timeout,

@@ -131,6 +131,23 @@ async def until_deleted(
     return False
 
 
+async def until_handover(client: RecipeClient, ahead: bytes, own: bytes, revision: int) -> bool:
+    """Wait until one of the adjacent keys `ahead` and `own` is deleted after `revision`.
+
+    Return True if `ahead` was rewritten and then deleted while `own` existed. Return False in all
+    other cases, including a compacted history.
+    """
+    is_rewritten = False
+    with suppress(Compacted):
+        async with _watch(client, ahead, own + b"\x00", from_revision=revision + 1) as watch:
+            async for event in watch:
+                if event.kind == "delete":
+                    return is_rewritten and event.key == ahead
+                if event.key == ahead:
+                    is_rewritten = True
+    return False
+
+
 async def until_put(client: RecipeClient, start: bytes, end: bytes, revision: int) -> None:
     """Wait for a put in `[start, end)` after `revision`, or until that history is compacted."""
     with suppress(Compacted):

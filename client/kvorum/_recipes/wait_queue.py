@@ -4,6 +4,11 @@ Each client in the queue has a key, and the keys sort in order of arrival. A cli
 lock watches only the key directly ahead of its own. When that key is deleted, the client reads the
 queue again. Releasing a lock therefore wakes only one client.
 
+That read is needed because the deleted key may have been a waiter's. A holder of an exclusive lock
+can save it by a *handover*: it rewrites its key just before the deletion. No key is ahead of a
+holder's, so the next client then holds the lock. Only a holder that had to wait does this, because
+an uncontended lock should not pay for the write.
+
 A client gets one of a semaphore's N permits when fewer than N keys are ahead of its own. A waiting
 client watches up to 2N - 1 keys directly ahead of its own. It reads the queue again when fewer than
 N of the watched keys remain, because it cannot get a permit earlier.
@@ -23,7 +28,7 @@ from kvorum._errors import KvorumError, LimitExceeded
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, NotEmpty, contend, participant, while_held
-from kvorum._recipes.mirror import read_state, until_deleted
+from kvorum._recipes.mirror import read_state, until_deleted, until_handover
 from kvorum._recipes.wait_timeout import Begin
 from kvorum._types import Duration, Participant, ScanResult
 from kvorum_proto.command_pb2 import Query, Range, RangeResult
@@ -41,14 +46,23 @@ class WaitQueue:
     of writers.
 
     `capacity` is the number of concurrent holders. If it exceeds 1, `behind` must list exactly one
-    prefix.
+    prefix. `hands_over` enables handovers, for an exclusive lock whose keys are never rewritten for
+    another reason.
     """
 
     def __init__(
-        self, client: RecipeClient, prefix: bytes, behind: Sequence[bytes], *, capacity: int = 1
+        self,
+        client: RecipeClient,
+        prefix: bytes,
+        behind: Sequence[bytes],
+        *,
+        capacity: int = 1,
+        hands_over: bool = False,
     ) -> None:
         assert capacity == 1 or len(behind) == 1, "several holders require a single queue"
+        assert not hands_over or (capacity == 1 and list(behind) == [prefix]), "must be exclusive"
         self._client = client
+        self._hands_over = hands_over
         self.prefix = prefix
         self._behind = behind
         self._capacity = capacity
@@ -100,6 +114,7 @@ class WaitQueue:
                 contender.abandon()
                 raise
             if contender.is_held:
+                contender.hands_over = self._hands_over and bool(ahead)
                 return contender
 
     def _newest(self, limit: int) -> list[Range]:
@@ -150,27 +165,34 @@ class WaitQueue:
         """Wait for the turn of `contender` behind the keys `ahead`, or until its lease is lost."""
         revision = contender.token
         while len(ahead) >= self._capacity:
-            await self._until_left(ahead[: self._watched_max], revision, contender)
+            if await self._until_left(ahead[: self._watched_max], revision, contender):
+                return
             found = await while_held(contender, lambda: self._read_predecessors(contender))
             if found is None:
                 return
             ahead, revision = found
 
-    async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until the deletions after `revision` may admit `contender`, or its lease is lost."""
-        # After this number of deletions, fewer keys of `ahead` remain than there are permits.
-        count = len(ahead) - self._capacity + 1
-        # The keys are listed nearest first, so the last one starts the range.
-        departure = asyncio.ensure_future(
-            until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
-        )
+    async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> bool:
+        """Wait until the deletions after `revision` may admit `contender`, or its lease is lost.
+
+        Return whether the lock was handed over to `contender`.
+        """
+        if self._hands_over:
+            waiting = until_handover(self._client, ahead[0], contender.key, revision)
+        else:
+            # After this number of deletions, fewer keys of `ahead` remain than there are permits.
+            count = len(ahead) - self._capacity + 1
+            # The keys are listed nearest first, so the last one starts the range.
+            waiting = until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
+        departure = asyncio.ensure_future(waiting)
         try:
             await asyncio.wait((departure, contender.ended), return_when=asyncio.FIRST_COMPLETED)
         finally:
             departure.cancel()
-            (error,) = await asyncio.gather(departure, return_exceptions=True)
-        if isinstance(error, KvorumError):
-            raise error
+            (outcome,) = await asyncio.gather(departure, return_exceptions=True)
+        if isinstance(outcome, KvorumError):
+            raise outcome
+        return self._hands_over and outcome is True
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
         """Return the nearest keys ahead of `contender`, and the revision of the read. Mark
