@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from operator import index
 
 from kvorum._errors import Conflict, DeadlineExceeded
-from kvorum._io.commit_budget import CommitBudget
 from kvorum._io.tracing import traced
+from kvorum._kv.circuit_breaker import OUTAGES
 from kvorum._kv.key_value import KeyValue
 from kvorum._types import Item
 
@@ -32,7 +32,6 @@ class _Request:
 
     cost: int
     limit: int
-    budget: CommitBudget
     is_accepted: "asyncio.Future[bool]"
 
 
@@ -56,8 +55,7 @@ class MovingWindows:
         """Record a hit if the costs of the last `seconds` stay within `limit`, and return whether
         they do. A hit that is cancelled during its write may be recorded.
         """
-        budget = CommitBudget(self.client._caller.seconds(None))
-        request = _Request(index(cost), limit, budget, asyncio.get_running_loop().create_future())
+        request = _Request(index(cost), limit, asyncio.get_running_loop().create_future())
         if (key, seconds) not in self._active:
             # The task outlives this caller, and must not keep its context alive.
             task = asyncio.create_task(self._serve(key, seconds), context=Context())
@@ -73,6 +71,8 @@ class MovingWindows:
                 try:
                     await self._decide(key, seconds, batch)
                 except Exception as error:  # noqa: BLE001 - raised by each hit of the batch
+                    if isinstance(error, OUTAGES):  # do not wait for a second timeout
+                        batch += window.waiting
                     for request in _undecided(batch):
                         # Each caller needs its own traceback.
                         request.is_accepted.set_exception(copy(error))
@@ -80,10 +80,11 @@ class MovingWindows:
             del self._active[key, seconds]
 
     async def _decide(self, key: bytes, seconds: int, batch: list[_Request]) -> None:
-        """Accept or reject each hit of `batch`, in order, by the deadline of the oldest."""
+        """Accept or reject each hit of `batch`, in order."""
         loop = asyncio.get_running_loop()
-        budget = batch[0].budget
-        item = await self.client.get(key, timeout=_remaining(budget))
+        # Each request has its own deadline, which the client extends if the process was paused.
+        item = await self.client.get(key)
+        conflicts_end_at = None
         # Each conflict is another client's accepted hit, so some client always makes progress.
         while True:
             batch = _undecided(batch)
@@ -92,21 +93,19 @@ class MovingWindows:
             decisions, costs = _admit(batch, sum(cost for _, cost in hits))
             if not costs:  # there is nothing to write
                 break
-            if budget.is_exhausted:
+            if conflicts_end_at is not None and loop.time() >= conflicts_end_at:
                 raise DeadlineExceeded(
                     f"the deadline passed while other hits were changing {key!r}; this hit was not "
                     "recorded"
                 )
             hits += [(now, cost) for cost in costs]
             value = b"".join(_HIT.pack(*hit) for hit in hits)
-            sent_at = loop.time()
             try:
-                await self.client.compare_and_set(
-                    key, value, expected=item, ttl=seconds, timeout=_remaining(budget)
-                )
+                await self.client.compare_and_set(key, value, expected=item, ttl=seconds)
                 break
             except Conflict as conflict:
-                budget.record_failure(loop.time() - sent_at)
+                if conflicts_end_at is None:
+                    conflicts_end_at = loop.time() + self.client._caller.timeout
                 item = conflict.current
         for request, is_accepted in zip(batch, decisions, strict=True):
             if not request.is_accepted.done():
@@ -133,7 +132,3 @@ def _admit(batch: list[_Request], used: int) -> tuple[list[bool], list[int]]:
 
 def _undecided(requests: list[_Request]) -> list[_Request]:
     return [request for request in requests if not request.is_accepted.done()]
-
-
-def _remaining(budget: CommitBudget) -> float:
-    return max(0.0, budget.deadline - asyncio.get_running_loop().time())

@@ -8,6 +8,7 @@ from kvorum import ClientClosed
 from kvorum._kv.circuit_breaker import OUTAGES
 from kvorum._recipes.moving_window import MovingWindows, recent_hits
 from tests.simulator.scenarios.process_cluster import quiet_cluster, run_client, run_processes
+from tests.simulator.world.scheduler import SECOND
 
 KEY = b"window"
 SECONDS = 3600
@@ -106,6 +107,25 @@ def test_queued_hits_fail_by_their_own_deadlines_in_an_outage():
             assert max(await asyncio.gather(*map(seconds_to_fail, (0, 0, 0.01, 0.02)))) < 1.1
 
     run_processes(program)
+
+
+@pytest.mark.parametrize("request_name", ["get", "txn"])
+def test_pause_beyond_the_timeout_fails_no_hit(request_name):
+    async def program(process):
+        async with process.client(timeout=1) as kv:
+            windows = windows_of(kv)
+            await kv.put("session", "open")
+            first = asyncio.create_task(windows.hit(KEY, SECONDS, 1, 9))
+            await until_sent(kv, request_name)
+            queued = asyncio.create_task(windows.hit(KEY, SECONDS, 2, 9))
+            await asyncio.sleep(0)
+            setup.scheduler.after(1, process.pause)
+            setup.scheduler.after(2 * SECOND, process.resume)
+            assert await asyncio.gather(first, queued) == [True, True]
+            assert await recorded(kv) == [1, 2]
+
+    with quiet_cluster(partitions=1) as setup:
+        setup.enter(program).start()
 
 
 def test_close_fails_every_hit():
