@@ -544,7 +544,7 @@ class Command(click.Command):
         try:
             return super().parse_args(context, args)
         except click.UsageError as error:
-            error.ctx = error.ctx or context  # click omits it if an option lacks its value
+            error.ctx = error.ctx or context  # click sets none if an option lacks its value
             raise
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
@@ -584,7 +584,7 @@ class CommandGroup(click.Group):
         self.params.extend(self.global_options)
 
     def make_context(self, *args: Any, **kwargs: Any) -> click.Context:
-        """Parse the command line. As in `invoke`, ``--help`` may meet a broken pipe."""
+        """Parse the command line. Raise `OutputClosed` if ``--help`` writes to a broken pipe."""
         try:
             return super().make_context(*args, **kwargs)
         except BrokenPipeError:

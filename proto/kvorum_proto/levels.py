@@ -13,7 +13,7 @@ FEATURE_LEVEL: Final = 8
 # Release 0.1
 
 INITIAL_LEVEL: Final = 1
-"""Every release supports this level, so a new leader's no-op has it."""
+"""Every release supports this level, so a new leader's no-op entry is marked with it."""
 
 # Release 0.2
 
@@ -95,7 +95,9 @@ FENCED_COMMANDS_LEVEL: Final = 7
 FITNESS_LEVEL: Final = 7
 """Nodes exchange ``FitnessReport`` messages, and an unfit leader transfers its leadership."""
 FORMAT_4_LEVEL: Final = 7
-"""Rows are marked as format 4, so that 0.4 rejects a state that it would apply differently."""
+"""Rows are marked as format 4. Release 0.4 then rejects the state, because it would apply entries
+to that state differently.
+"""
 RAISED_LIMITS_LEVEL: Final = 7
 """The limits of the cluster can be raised."""
 RELAY_LEVEL: Final = 7
@@ -103,9 +105,11 @@ RELAY_LEVEL: Final = 7
 REMOVED_NAMES_LEVEL: Final = 7
 """The names of removed users are kept."""
 SWEEP_BUDGET_LEVEL: Final = 7
-"""A sweep leaves ``range_keys_max`` to the other deletes of its txn, and is limited in bytes."""
+"""A sweep no longer counts against the ``range_keys_max`` of its txn's other operations, and it is
+limited in bytes.
+"""
 UNDO_HISTORY_LEVEL: Final = 7
-"""Entries record the size of their history, and etcd's ``Compact`` only hides revisions."""
+"""The history records its own size, and etcd's ``Compact`` only hides revisions."""
 WRITE_OPTIONS_LEVEL: Final = 7
 """The writes of a transaction can have a TTL or a lease, or be sequential."""
 
@@ -116,12 +120,14 @@ ARCHIVE_REPORTS_LEVEL: Final = 8
 EXPIRY_HISTORY_LEVEL: Final = 8
 """The history records the lease of each write, and the expiry of each TTL that a change removes."""
 FORMAT_5_LEVEL: Final = 8
-"""Rows are marked as format 5, so that 0.5 rejects a state that it would apply differently."""
+"""Rows are marked as format 5, which release 0.5 rejects, as with `FORMAT_4_LEVEL`."""
 OVERDUE_KEYS_LEVEL: Final = 8
 """A request that names a key whose TTL has passed expires that key first."""
 RANGE_DELETE_IDS_LEVEL: Final = 8
-"""The history records which steps belong to one range delete."""
+"""The history records which revisions belong to one range delete that ran in several steps."""
 RETRYING_QUEUES_LEVEL: Final = 8
 """Jobs can be delayed or failed, and prepared transactions can share the end of a queue."""
 SHORT_STEPS_LEVEL: Final = 8
-"""Raised limits do not extend a step beyond ``STEP_KEYS_MAX`` and ``STEP_ITEMS_MAX``."""
+"""Even with raised limits, a node deletes at most ``STEP_KEYS_MAX`` keys and collects at most
+``STEP_ITEMS_MAX`` items without pausing.
+"""

@@ -20,7 +20,9 @@ from kvorum_proto.user_files import private_opener
 
 DESCRIPTORS = "/proc/self/fd"
 ABANDONED_SECONDS = 60
-"""The minimum age of an abandoned file. A writer holds no lock just after creating its file."""
+"""The age from which an unlocked file counts as abandoned. A newer one may belong to a writer that
+has not locked it yet.
+"""
 
 
 @contextmanager
@@ -61,7 +63,7 @@ def _open_unnamed(directory: Path) -> BinaryIO | None:
 
 
 def _lock(file: BinaryIO) -> None:
-    if sys.platform != "win32":  # Windows does not delete an open file
+    if sys.platform != "win32":  # Windows needs no lock, because it cannot delete an open file
         import fcntl
 
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

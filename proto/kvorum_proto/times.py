@@ -18,12 +18,13 @@ _ZONE_HOURS = {
     "EEST": 3,
     "GST": 4,
 }
-"""The zones that the dashboard shows by name. It shows the others as in GMT-5."""
+"""The zones that the dashboard shows by name. It shows other zones as offsets, such as GMT-5."""
 
 _ISO_DATE = r"\d{4}-\d\d-\d\d|\d{8}|\d{4}-?w\d\d-?\d"
 _DATE = rf"{_ISO_DATE}|today|yesterday|\d\d? (?:sept|{'|'.join(_MONTHS)}) \d{{4}}"
 _CLOCK = r"\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?"
-# These forms require a date. 14-05 is more likely a mistyped 14:05 than an hour with a zone.
+# A time without colons must follow a date. Even then, 14-05 is rejected, because it is more likely
+# a mistyped 14:05 than an hour with a zone.
 _SHORT_CLOCK = r"(?<=\d[t_ ])(?:\d{6}(?:[.,]\d+)?|\d{4}|\d\d(?!-))"
 _OFFSET = r"(?:utc|gmt)?([+-])(\d\d|\d(?!\d))(?::?([0-5]\d)(?::?([0-5]\d))?)?"
 _TIME = (
@@ -58,7 +59,7 @@ def parse_time(value: datetime | timedelta | str) -> datetime:
         if isinstance(moment, RelativeTime):
             return moment  # an earlier result of this function
         if moment.tzinfo is None:
-            # In a repeated hour, `datetime.now()` sets `fold`.
+            # If the local time occurs twice, `fold` selects the instant. `datetime.now()` sets it.
             return _local_times(moment)[moment.fold]
         return moment.astimezone()
     except (_ClockChange, AmbiguousDuration):

@@ -64,7 +64,7 @@ def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
     """
     literal = Path(path)
     if literal == STANDARD_STREAM and str(path) != "-":
-        return literal.absolute()  # Path shortens "./-" to "-"
+        return literal.absolute()  # Path shortens "./-" to "-", which would select a stream
     if not re.match("~(/|$)", str(path)):
         return literal
     expanded = Path(os.path.expanduser(literal))
@@ -83,7 +83,10 @@ def private_opener(path: str, flags: int) -> int:
 
 
 def scratch_near(path: Path) -> Path | None:
-    """Return the nearest existing parent of `path` if it is writable. ``/tmp`` is often small."""
+    """Return a directory for large temporary files, for which ``/tmp`` is often too small.
+
+    The result is the nearest existing parent of `path`, or None if that parent is not writable.
+    """
     directory = next((parent for parent in path.absolute().parents if parent.is_dir()), None)
     return directory if directory is not None and os.access(directory, os.W_OK) else None
 

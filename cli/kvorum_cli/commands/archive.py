@@ -151,7 +151,9 @@ def unfollow(archive: str | None) -> None:
             await feed.record(RecordArchive(location=location))
             return location
         except InvalidRequest:
-            # The exact location is tried first, because an archive may be named after its cluster.
+            # ARCHIVE may include the subdirectory that is named after the cluster id, so retry
+            # without it. The exact location was tried first, because the archive itself may have
+            # that name.
             parent, folder = os.path.split(location)
             if folder != cluster_id.hex():
                 raise

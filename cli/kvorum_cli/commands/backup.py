@@ -429,8 +429,11 @@ def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> Non
 
 @contextmanager
 def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, str]]:
-    """Yield `options` and an empty time. Add a stream if a subprocess cannot open the file."""
+    """Yield `options` and, unlike `_from_archive`, no time. If a subprocess cannot open the file by
+    name, add its contents to `options` as a stream.
+    """
     file = options.file
+    # A path such as /dev/stdin or /dev/fd/3 refers to a descriptor of this process.
     if file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev"):
         yield options, ""
         return
@@ -446,8 +449,9 @@ def _from_archive(
     point = None if to is None else Point().convert(to, None, None)
     if not is_local and isinstance(point, RelativeTime):
         raise click.UsageError("--to must be the same time on every machine, so not an age")
-    # Fencing tokens were issued after the restored time, and a bump of the restored revision may
-    # stay below them. Only a local restore without a bump has a safe default: the clock.
+    # The old cluster continued to issue fencing tokens after the restored time, and adding a fixed
+    # amount to the restored revision may not exceed them. The current time in microseconds does,
+    # but it is the default only for a local restore without --revision-bump.
     has_safe_default = is_local and not options.revision_bump
     if options.revision_min is None and not has_safe_default:
         raise click.UsageError(

@@ -336,7 +336,8 @@ def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> Non
             "the replaced certificate stays valid; if its key is lost, run "
             f"'kvorum cert revoke --serial {made.replaced.serial}'"
         )
-    # One day of tolerance, because the validity period started before this check.
+    # A certificate that expires earlier than requested was limited by the expiry of its CA. The
+    # margin of one day covers the time since the certificate was issued.
     if made.certificate.ends < datetime.now(UTC) + timedelta(days=days - 1):
         write_note(f"the certificate expires with {made.files.ca}: create a new CA before then")
 

@@ -149,7 +149,7 @@ async def _may_list_transactions(client: AsyncClient) -> bool:
     """Check the permission first, so that ``doctor`` causes no denial in the audit log."""
     try:
         identity = await client.whoami()
-    except Malformed:  # nodes of release 0.2 cannot report it
+    except Malformed:  # nodes of release 0.2 do not support `whoami`
         return True
     return not identity.auth_enabled or "members" in identity.capabilities
 

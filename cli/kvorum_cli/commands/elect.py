@@ -84,6 +84,7 @@ def elect(
 
     while True:
         try:
+            # A later campaign also uses the member addresses that earlier ones discovered.
             return call(campaign_once, name, endpoints=where.endpoints if where.learned else "")
         except Stop as stop:
             if stop.code not in retried_codes:

@@ -118,7 +118,11 @@ async def _batches(items: AsyncIterator[Item]) -> AsyncIterator[list[Item]]:
 
 
 class Expiries:
-    """Looks up the remaining TTL of each exported key."""
+    """Looks up the remaining TTL of each exported key.
+
+    `stale` is the maximum staleness of the reads. `is_past` means that the keys were read at an
+    earlier revision or time, so their current state is irrelevant.
+    """
 
     def __init__(
         self, client: AsyncClient, stale: float | None = None, *, is_past: bool = False

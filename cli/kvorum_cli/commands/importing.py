@@ -109,7 +109,7 @@ class Spool:
         self._file = file
         self.count = 0
         self.prefix = b""
-        """The common prefix of the keys."""
+        """The common prefix of the keys, for the undo hint."""
         self.size_bytes = 0
         self.extremes: dict[str, tuple[float, int, FileEntry]] = {}
         """The (size or TTL, line number, entry) of the longest key, the largest value, and the
@@ -237,7 +237,8 @@ class Writer:
     async def run(self, client: AsyncClient) -> None:
         """Check the limits, and then write all entries."""
         await _check_limits(client, self._spool)
-        with suppress(KvorumError):  # a partition without imported keys may be unavailable
+        # The hint may need a partition that is unavailable, but that the import does not write to.
+        with suppress(KvorumError):
             await self.hint.prepare(client)
         self.has_started = True
         done_bytes = 0
@@ -289,7 +290,8 @@ def _import(spool: Spool) -> None:
         if writer.written:
             writer.hint.show()
         stop = error if isinstance(error, Stop) else Stop(Exit.INTERRUPTED, "interrupted")
-        # The exit code UNAVAILABLE guarantees that nothing was applied.
+        # The exit code UNAVAILABLE guarantees that nothing was applied, so a partial import must
+        # not use it.
         is_partial = writer.written > 0 and stop.code == Exit.UNAVAILABLE
         raise Stop(
             Exit.UNKNOWN_OUTCOME if is_partial else stop.code,

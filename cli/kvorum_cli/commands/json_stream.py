@@ -19,7 +19,7 @@ CHUNK_BYTES = 1 << 16
 VALUE_CHARACTERS_MAX = 16 << 20
 """The maximum length of one JSON value in the input, in characters.
 
-The largest key-value pair fits, even if every byte is written as a six-character escape.
+With the default limits, any key and value fit, even if every byte is a six-character escape.
 """
 LOOKAHEAD = 64
 """The minimum number of unread characters to buffer, unless the file ends first.
@@ -156,6 +156,8 @@ class JsonStream:
         if self._is_at_end:
             return False
         rest = self._text[self._position :]
+        # `value` parses an incomplete value again after each read. Doubling the buffer keeps the
+        # total time linear.
         data = self._file.read(max(CHUNK_BYTES, len(rest)))
         self._is_at_end = not data
         try:

@@ -24,10 +24,11 @@ INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the
 """
 FIRST_ENDING = " \t }"
 LAST_ENDING = "\t \t}"
-"""The endings of the first and the last entry of an export, which reveal a truncation.
+"""How the lines of the first and the last entry of an export end. A file that has only the first
+ending is truncated.
 
-They are whitespace because a trailer line would break scripts that expect a key in every line,
-and release 0.3.0 rejects unknown fields.
+The markers are whitespace inside the JSON object. A separate trailer line would break scripts that
+expect a key in every line, and release 0.3.0 would reject an additional field.
 """
 FORMATS = ("kvorum", "consul", "etcd")
 TTL_SECONDS_MAX = 1e15
@@ -147,7 +148,7 @@ class EntryReader:
             line = stream.line
             if stream.starts_with(_ENTRY_START):
                 fields = stream.value()
-                if stream.line == line:  # otherwise the whitespace is indentation
+                if stream.line == line:  # in a multi-line entry, the whitespace is indentation
                     # A count also works for exports that were concatenated or sorted.
                     if stream.ended_with(FIRST_ENDING):
                         unfinished += 1

@@ -47,7 +47,7 @@ INT64 = Number(-(1 << 63))
 REVISION = Number(1)
 STANDARD_INPUT = "-"
 VALUE_BYTES_MAX = 2 << 20
-"""The limit for a value from a file or standard input. A larger one would not fit in a request."""
+"""The limit for a value from a file or standard input: the default of ``request_bytes_max``."""
 NAME_LENGTH_MAX = 60
 """An error message shows only the size of a longer key or value."""
 
@@ -240,7 +240,7 @@ async def _delete_range(
         hint.is_inexact = True
         return await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
     if done.revision and isinstance(hint.point, int):
-        hint.point = done.revision - 1  # includes the writes since `prepare`
+        hint.point = done.revision - 1  # so that the revert keeps the writes since `prepare`
     elif done.deleted and not done.revision:  # a transaction across partitions
         await hint.advance_to_delete(client)
     return done
@@ -464,7 +464,8 @@ async def _compare_and_set(
             state = f"has {_shorten(current.value)} at revision {current.mod_revision}"
         line = f"conflict: {quoted_key(key)} {state}; nothing was changed"
         raise Stop(Exit.CONFLICT, line) from None
-    # The only UserWarning of `compare_and_set` reports a removed expiry, in terms of the SDK.
+    # The only UserWarning of `compare_and_set` reports a removed expiry. Its text names the SDK's
+    # parameters, so print one that names the options instead.
     if any(warning.category is UserWarning for warning in caught):
         write_note(
             f"key {quoted_key(key)} had a ttl or lease and now no longer expires; use --keep-ttl "

@@ -123,7 +123,7 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
         was_held = wanted.held
     finally:
         await wanted.release()
-    # If another client has broken the lock since its last renewal, only the release shows it.
+    # If another client broke the lock after the last renewal, only the release detects the loss.
     if was_held and wanted.lost.is_set():
         raise Stop(Exit.LOST, f"{title} was broken while the command was running")
 

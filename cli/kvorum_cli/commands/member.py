@@ -240,7 +240,8 @@ def remove(name: str, wait: bool) -> None:
             return
         _print_result({"removed": name}, f"{name} will be removed")
         if wait:
-            # This client knows all members. A new one might know only the node that is leaving.
+            # Wait with the same client, which has discovered all members. A new client would know
+            # only the configured endpoints, which may name only the node that is leaving.
             await await_change(client, remaining_to_converge, f"{name} is no longer a member")
 
     call(run, name)
@@ -347,7 +348,7 @@ async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Me
         return present[name]
     expected_members = {node.name: node for node in membership.expected}
     if expected and name in expected_members:
-        return Member(0, name, expected_members[name].address)
+        return Member(0, name, expected_members[name].address)  # its identity is not known yet
     if name in expected_members:
         raise Stop(
             Exit.REFUSED,
@@ -436,7 +437,9 @@ def remaining_to_drain(membership: Membership, name: str) -> str:
 async def await_change(
     client: AsyncClient, missing: Callable[[Membership], str], done: str
 ) -> None:
-    """Poll the membership and show what is `missing` until that returns "", then print `done`."""
+    """Poll the membership until `missing` returns "", and then print `done`. Until then, show the
+    result of `missing` as the progress line.
+    """
     line = ProgressLine()
     while what := missing(await client.membership()):
         reasons = await _reasons(client)

@@ -168,7 +168,8 @@ async def _work(
     with tempfile.TemporaryFile() as stdin:
 
         def variables(taken: Job) -> dict[str, str]:
-            # This is the only callback between taking the job and starting the command.
+            # Write the job here, because no other callback runs between taking the job and starting
+            # the command.
             stdin.write(taken.value)
             stdin.seek(0)
             return {

@@ -9,7 +9,8 @@ The subprocess reports progress and its final result as JSON lines, and an error
 line on standard error.
 
 The subprocess runs in a new POSIX session, so Ctrl-C in the terminal does not reach it. The CLI
-sends it SIGTERM instead. If it received both signals, the second could interrupt its cleanup.
+sends it SIGTERM instead. A subprocess that received both signals could be interrupted by the second
+during its cleanup.
 """
 
 from __future__ import annotations
@@ -110,10 +111,11 @@ def restore_here(
     options = replace(options, replicas=manifest.replicas)
     starts_at_clock = options.revision_bump is None and options.revision_min is None
     if starts_at_clock:
-        # No partition sustains a million writes per second, so this exceeds every revision issued
-        # after an earlier restore of the same file.
+        # No partition sustains a million writes per second. The time in microseconds therefore
+        # exceeds every revision that was issued after an earlier restore of the same file.
         now_us = time.time_ns() // 1000
-        # If the clock is behind the archive, add the default of --revision-bump instead.
+        # If the archive has even higher revisions, start above them by the default of
+        # --revision-bump.
         first = now_us if now_us > options.revision_above else options.revision_above + 10**9
         options = replace(options, revision_min=first)
     check_empty(data)
@@ -148,7 +150,8 @@ def restore_here(
                 data.rmdir()
         raise
     names = tuple(node.name for node in manifest.nodes)
-    # A revision from the clock is higher in every later restore, so no fencing token is reused.
+    # Omit the server's warning about reused fencing tokens if the first revision came from the
+    # clock, because every later restore then starts at a higher one.
     warnings = tuple(
         warning
         for warning in restored.warnings

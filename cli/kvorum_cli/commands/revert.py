@@ -122,6 +122,7 @@ def revert(
             )
         )
     if not (plan.writes or plan.skipped or plan.warnings):
+        # The plan may be empty because of a mistyped key, prefix or pattern.
         for word in call(lambda kv: _unmatched(kv, name, stem, patterns)):
             earlier = "" if only or exclude else ", now or in the earlier state"
             write_note(f"no key matches {escape(word)}{earlier}")
@@ -137,7 +138,8 @@ def _backup_source(
     """Validate the target, and yield the archive or the open backup that holds it, if any."""
     points = [point for point in (to, before) if point is not None]
     if source is not None and is_archive(source):
-        # The latest state of an archive usually contains the mistake.
+        # Require a time, because the latest state of an archive usually includes the mistake that
+        # the user wants to undo.
         point = before if to is None else to
         if len(points) > 1 or not isinstance(point, datetime):
             problem = "with an archive, give either --to or --before with a time"

@@ -46,7 +46,7 @@ class UndoHint:
         self.is_inexact = True
         if not isinstance(self.point, datetime):
             return
-        with suppress(KvorumError):  # the delete has succeeded
+        with suppress(KvorumError):  # the delete has succeeded, so the command must not fail
             events = await client.history(
                 prefix=self.prefix, since=self.point + MICROSECOND, limit=0
             )

@@ -481,7 +481,7 @@ async def _authenticated_name(client: AsyncClient) -> str:
     """
     try:
         return (await client.whoami()).user
-    except Malformed:  # nodes of release 0.2 cannot report it
+    except Malformed:  # nodes of release 0.2 do not support `whoami`
         return _configured_name(await client.accounts())
 
 

@@ -36,6 +36,7 @@ FORWARDED_SIGNALS = available_signals(
 )
 """Signals that are forwarded to the command."""
 STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGQUIT")
+"""The forwarded signals by which the user asks the command to exit."""
 CHILDREN_SECONDS = 5.0
 """How long background processes may continue after the command has exited, by default."""
 CHILDREN_POLL_SECONDS = 0.1
@@ -107,7 +108,8 @@ async def run_while_held(
     """Run `command` inside `acquisition`, which holds the resource, and return its exit code.
 
     `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
-    additional environment variables. `stdin` replaces the inherited standard input.
+    additional environment variables. `stdin` replaces the inherited standard input. With
+    `wait_children`, processes that outlive the command are awaited without a time limit.
 
     Raise Stop if the program does not exist, if the resource was lost, or if the command failed and
     `describe_failure` supplies a message.
@@ -132,8 +134,9 @@ async def run_while_held(
                 )
                 if not code or describe_failure is None:
                     return code
-                # A `Job` learns its outcome only from the exception that ends its block. `Stop`
-                # cannot be that exception, so it is raised after the block.
+                # A `Job` learns its outcome only from the exception that ends its block. Raise the
+                # exception that the job should record now, and the `Stop` for the user after the
+                # block.
                 if running.was_interrupted(code):
                     stopped = Stop(code, released_after_failure(name, code))
                     raise asyncio.CancelledError  # the delivery does not count as a failure
@@ -162,6 +165,7 @@ class HeldCommand:
         self._schedule = Schedule.of(ttl)
         self._terminal = Terminal()
         self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        """The command's exit code, which is 128 + N after the signal N."""
         self._is_stopping = False
         """Whether a stop signal has arrived, so that the command's children are not awaited."""
         self._was_signalled = False
@@ -173,6 +177,7 @@ class HeldCommand:
         read_end, write_end = os.pipe()
         os.set_inheritable(read_end, True)
         self._variables = open(write_end, "wb")  # noqa: SIM115 - closed after the write
+        """The pipe on which the launcher waits for the command's environment variables."""
         self._process = subprocess.Popen(
             [*BARE_PYTHON, launcher.__file__, str(read_end), path, *command],
             stdin=stdin,
@@ -247,7 +252,7 @@ class HeldCommand:
     async def _wait_for_children(self, seconds: float, loss: asyncio.Task[bool]) -> None:
         """Wait for the processes that outlive the command, and report those that remain."""
         deadline = watchdog.now() + seconds
-        # The terminal sends Ctrl-C to the command, not to this process.
+        # Ctrl-C reaches only the command, so this process must infer it from the exit code.
         if self._ended.result() - DIED_BY_SIGNAL in STOP_SIGNALS:
             self._is_stopping = True
         # One scan can miss a process whose parent forks and exits during the scan.
@@ -284,7 +289,7 @@ class HeldCommand:
         if self._ended.done() and not self._has_children:
             return False
         reason = "was lost" if held.lost.is_set() else "could not be renewed"
-        self._allow(remaining)
+        self._allow(remaining)  # 0 if the hold is lost, so the watchdog sends SIGKILL immediately
         write_note(f"{self._name} {reason}: the command is stopped")
         return True
 

@@ -123,7 +123,8 @@ def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int
     """Return a dict from PID to process group ID for `ancestors` and all their descendants.
 
     `ancestors` are PIDs. Each is assumed to be the leader of its own process group. Processes that
-    have the string `marker` in their environment are included too, with their descendants.
+    have `marker` in their environment are included too, with their descendants, if they are still
+    in the POSIX session that `marker` names.
     """
     processes = list(_processes())
     family = {ancestor: ancestor for ancestor in ancestors}

@@ -510,6 +510,7 @@ class LocalCluster:
 
     def _is_process_of(self, node: ManifestNode, pid: int, line: str) -> bool:
         """Return whether the process `pid`, with the command line `line`, runs `node`."""
+        # Accept any interpreter path without spaces, and this interpreter's path even with spaces.
         start = f"{re.escape(sys.executable)}|\\S+"
         found = re.match(
             f"({start}) -P -m kvorum_server --name {re.escape(node.name)} "
@@ -597,7 +598,7 @@ def lock_directory(directory: Path) -> ExitStack:
             descriptor = os.open(directory, os.O_RDONLY)
             stack.callback(os.close, descriptor)
             if is_new:
-                stack.callback(_remove_empty, directory)
+                stack.callback(_remove_empty, directory)  # in case the command fails early
         except OSError as error:
             raise _cannot_write(directory, error) from None
         with suppress(OSError):  # some file systems do not support locks

@@ -19,7 +19,7 @@ SYNCING_SECONDS_MAX = 3.0
 SLOW_SYNC_MS = 10.0
 """The limit for the median sync time."""
 BAD_SYNC_MS = 50.0
-"""The limit for the longest sync time: a tenth of the minimum election timeout."""
+"""The limit for the longest sync time: a tenth of the default minimum election timeout."""
 FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
 STEP_SECONDS_MAX = 0.05

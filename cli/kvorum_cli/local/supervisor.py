@@ -102,7 +102,8 @@ class StatusPoller:
 
 def serves(views: Sequence[NodeView]) -> bool:
     """Return whether every node is up and knows the partitions, and every group has a leader."""
-    # A new node publishes its partition table periodically, so it may know the leaders earlier.
+    # A new node updates the partitions in its status only periodically, so it may report leaders
+    # before it reports any partition.
     return all(
         view.state in SERVING and (view.status is None or view.status.partitions) for view in views
     )
@@ -135,6 +136,7 @@ async def run_detached(
             directory_lock.close()
             views = await _until_settled(cluster)
             if any(map(_has_leaders, views)):  # the cluster works at least partly
+                # Keep the running nodes. Stopping those that have exited removes their PID files.
                 to_stop = [node for node in missing if node not in cluster.running()]
         except asyncio.CancelledError:
             if not received:
@@ -336,6 +338,7 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
     if serves(views):
         if cluster.manifest.tls:  # a separate line, because a wrapped one cannot be pasted
             parts.append(Text(f"in a second shell, first: . {as_typed(cluster.client_file)}"))
+            # The file sets the endpoints, so the example does not need to.
             parts.append(Text(f"then try it: {try_line(DEFAULT_ENDPOINTS)}"))
         else:
             second = try_line(cluster.manifest.endpoints)

@@ -54,6 +54,7 @@ class EtcdConnection:
         """None before the login, and "" if the cluster has auth disabled."""
         self.endpoint = next(self._rotation)
         self.cluster_id = 0
+        """The id in the first response, or 0 until then. All later responses must have the same."""
 
     async def close(self) -> None:
         """Close the channels to all endpoints."""
@@ -158,7 +159,8 @@ class EtcdConnection:
     async def _send(
         self, channel: grpc.aio.Channel, metadata: Metadata, method: str, request: Any, kind: Any
     ) -> Any:
-        # On the wire, this is also a stream of one message, as LeaseKeepAlive requires.
+        # LeaseKeepAlive is a streaming method, but it works too: on the wire, a unary call is a
+        # stream of one message.
         send: Any = channel.unary_unary(f"/etcdserverpb.{method}", None, kind.FromString)
         return await send(
             request.SerializeToString(), metadata=metadata, timeout=self._side.timeout

@@ -22,7 +22,9 @@ from kvorum_proto import etcd_pb2 as etcd
 FIRST_PAGE_KEYS = 16
 PAGE_KEYS_MAX = 4096
 PAGE_BYTES = 4 << 20
-"""The target size of a page. etcd limits only the number of keys, so that is estimated."""
+"""The target size of a page. A request can limit only the number of keys, so that number is
+estimated from the size of the previous page.
+"""
 
 
 class EtcdStore:
@@ -46,6 +48,7 @@ class EtcdStore:
         await self._connection.close()
 
     async def revisions(self, prefix: bytes) -> Revisions:
+        # Only the header of the response matters, but etcd rejects an empty key.
         request = etcd.RangeRequest(key=prefix or b"\x01", count_only=True)
         return {1: (await self._range(request)).header.revision}
 

@@ -31,6 +31,7 @@ class KvorumStore:
         self.cluster_id = 0
         self.partitions = 1
         self._partition_keys: list[bytes] = []
+        """One arbitrary key in each partition, which directs a lease query to that partition."""
         tls = kvorum.TLS(side.tls.ca, side.tls.certificate, side.tls.key) if side.tls else None
         with self._translating_errors():
             self._client = kvorum.AsyncClient(
@@ -106,8 +107,9 @@ class KvorumStore:
         return result.revision if result.succeeded else 0
 
     async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
-        # Ask each partition separately: a lease of etcd's API exists in only one, and keys with a
-        # ttl can have unrelated leases with the same id. Only listing the keys needs permissions.
+        # Query each partition separately. A lease that was granted through etcd's API exists in
+        # only one partition, and the private leases of different partitions can have the same id.
+        # These queries need no permissions, unlike the one below that lists the keys.
         with self._translating_errors():
             parts = [
                 await self._client.lease_info(lease, of_key=key) for key in self._partition_keys

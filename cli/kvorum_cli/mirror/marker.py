@@ -34,7 +34,7 @@ class Marker(NamedTuple):
     """The value of a marker key. An absent or invalid key has the default values."""
 
     origin: str = ""
-    """A hash of the source's id and the excluded prefixes, which identifies earlier runs."""
+    """A hash of the source's id and the excluded prefixes. Runs of the same mirror share it."""
     process: str = ""
     """The random id of the mirror process that wrote the marker."""
     source_revision: int = 0
@@ -84,9 +84,9 @@ class Marker(NamedTuple):
         own = sorted(
             {revision for revision in (*self.own_revisions, *written) if revision > checked}
         )
-        # An own revision that directly follows `checked` leaves no room for a conflict. If the list
-        # is too long, its oldest revisions count as checked too, so an earlier write by another
-        # client may go undetected.
+        # If the mirror itself wrote the revision after `checked`, that revision cannot be a
+        # conflict, so `checked` can advance. If the list is too long, its oldest revisions count as
+        # checked too, so an earlier write by another client may go undetected.
         while own and (own[0] == checked + 1 or len(own) > OWN_REVISIONS_MAX):
             checked = own.pop(0)
         return self._replace(checked=checked, own_revisions=tuple(own))
@@ -111,8 +111,11 @@ class Markers:
         self._current = dict.fromkeys(self._keys, self._own)
         """For each partition, the basis of the next marker."""
         self.is_claimed = False
+        """Whether `claim` has completed at least once in this process."""
         self.source_revision = 0
-        """See `Marker.source_revision`. A lower one after a restart reveals a restored source."""
+        """The source's current revision, summed over its partitions. If a stored marker has a
+        higher one, the source was probably emptied or restored.
+        """
 
     async def read(self, partition: int, revision: int = 0) -> Marker:
         """Return the marker of `partition` at `revision` (0 = now)."""
@@ -157,7 +160,8 @@ class Markers:
             claimed_at = await self.put(partition, entry)
             previous = await self.read(partition, claimed_at - 1)
             if previous.origin == self._own.origin and previous.revision > checked:
-                # The replaced mirror has continued to write since the check.
+                # The previous mirror process continued to write after `revisions`. Adopt its
+                # writes, so that they do not count as conflicts.
                 written = *previous.own_revisions, previous.revision
                 self._advance(partition, previous.checked, written)
                 await self.write(partition, [])  # stores the updated marker

@@ -125,7 +125,8 @@ class Runner:
             except _Finished:
                 return
             except Interrupted as error:
-                # Do not retry before the first claim, because an option may be wrong.
+                # Do not retry until `Markers.claim` has succeeded once, because until then the
+                # cause may be a wrong option.
                 if self._once or not mirror.markers.is_claimed:
                     raise
                 if mirror.progress.state != "waiting" or str(error) != reason:

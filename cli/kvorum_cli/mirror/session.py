@@ -103,7 +103,9 @@ class Session:
         size = 0
         async for pair in pairs(*scans):
             if pair.destination.value is not None and not self._markers.covers(pair.destination):
-                # The key was written after the check, and the watch may report it too late.
+                # Another client wrote the key after `check_destination`. Stop now, because the
+                # watch on the destination may report the write only after the mirror has
+                # overwritten it.
                 raise ForeignWrite(pair.destination.key)
             page.append(pair)
             size += pair.source.size + pair.destination.size
@@ -115,7 +117,7 @@ class Session:
 
     async def _copy_page(self, page: list[Pair]) -> None:
         async with self._writing:
-            # The leases of equal keys must be renewed too.
+            # Pass the keys that need no write too, because their leases must also be renewed.
             wanted = await self.leases.prepare([pair.source for pair in page])
             await self._writer.write(
                 entry
@@ -166,7 +168,9 @@ class Session:
                         markers[partition] = entry.revision, marker
                     if not markers[partition][1].covers(entry):
                         await self._handle_foreign_change(entry)
-                if changes.entries:  # etcd before 3.4.25 may report progress ahead of events
+                # Ignore progress notifications, because etcd before 3.4.25 may send one ahead of
+                # the events that it covers.
+                if changes.entries:
                     self._markers.record_checked(changes.position)
 
     async def _handle_foreign_change(self, entry: KeyState) -> None:
@@ -177,9 +181,9 @@ class Session:
         async with self._writing:
             may_be_expiry = entry.value is None and previous is not None and bool(previous.lease)
             if not may_be_expiry:
-                # Release the markers, so that the next start requires --overwrite. Its own check
-                # covers only existing keys, and would miss a deletion or a value that the mirror
-                # has replaced.
+                # Release the markers, so that the next start requires --overwrite. The check at
+                # startup sees only the existing keys. It would miss this conflict if the change was
+                # a delete, or if the mirror has overwritten the value since.
                 with suppress(Stop):
                     await self._markers.release()
                 raise ForeignWrite(entry.key)

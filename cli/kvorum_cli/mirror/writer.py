@@ -13,7 +13,7 @@ from kvorum_cli.mirror.scope import quoted
 from kvorum_cli.mirror.store import Invalid, KeyState, LeaseMissing, Rejected, Store, partition_in
 
 TXN_KEYS_MAX = 126
-"""By default a txn may have 128 compares and operations, and the marker needs two."""
+"""The default limit of 128 operations per txn, minus two for the marker's comparison and put."""
 TXN_BYTES_MAX = 1 << 20
 
 

@@ -36,7 +36,11 @@ Hosts = tuple[tuple[str, ...], float]
 
 
 def import_dependencies() -> None:
-    """Import the modules that dnspython would import during a lookup."""
+    """Import the modules that dnspython would import during a lookup.
+
+    The blocking client calls this first, because a fork during an import in another thread would
+    leave the module locked in the child.
+    """
     dns.asyncbackend.get_backend("asyncio")
     for kind in (A, AAAA, RdataType.CNAME, RdataType.NS, RdataType.SOA):
         dns.rdata.get_rdata_class(IN, kind)  # type: ignore[no-untyped-call]

@@ -25,8 +25,8 @@ HTTP/2 (``h2``) precedes HTTP/1.1 because a proxy may offer both, and gRPC works
 """
 
 NODE_MARKER = "kvorum-node"
-"""An ALPN name that a dialling node offers, so that its handshake precedes those of clients. It is
-never selected, and it proves nothing.
+"""An ALPN name that a dialling node offers, so that its handshake does not wait behind those of
+clients. The server never selects this name, and does not treat it as proof of identity.
 """
 
 ANY_NODE = "*" + NODE_SUFFIX
@@ -262,7 +262,8 @@ def _context(files: TlsFiles, protocol: "ssl._SSLMethod") -> ssl.SSLContext:
     try:
         if files.ca:
             context.load_verify_locations(files.ca)
-            # An intermediate CA is a trust anchor, too. Its root would admit all its sibling CAs.
+            # Accept an intermediate CA as a trust anchor. Otherwise the file would have to contain
+            # the root CA, and every other CA under that root would be trusted too.
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         elif protocol is ssl.PROTOCOL_TLS_CLIENT:
             context.load_default_certs()

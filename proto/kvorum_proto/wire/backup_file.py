@@ -13,7 +13,8 @@
 Sizes are in bytes, and integers are big-endian. The ``ending`` flag marks a lease that has expired
 or was revoked, but still has keys to delete. The ``private`` flag marks a lease that was created
 for a single key with a TTL. ``owner`` is the numeric id of the lease's user. ``remaining`` is the
-time until the lease expires in milliseconds, or 0 for its full TTL. Only archives use it.
+time until the lease expires in milliseconds, or 0 for its full TTL. Only archives have this
+field.
 
 The file starts with one HEADER block (a ``BackupHeader``). Each group then has one GROUP block
 (a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks. A LEASES or ITEMS
@@ -21,9 +22,9 @@ block holds ``count`` records. Within a group, leases are sorted by ID and items
 block (a ``BackupTrailer``) ends the file with the totals. Format 1 had no leases.
 
 A block's digest is the BLAKE2b-128 of the previous digest and the block's other bytes; the chain
-starts with the digest of the preamble. It detects lost, duplicated, reordered and foreign blocks as
-well as flipped bits. The trailer detects truncation between blocks. Its digest depends on every
-byte and serves as the checksum of the backup.
+starts with the digest of the preamble. The chain detects lost, duplicated, reordered and foreign
+blocks as well as flipped bits. The trailer detects truncation between blocks. Its digest depends on
+every byte and serves as the checksum of the backup.
 
 A file from etcd's ``Snapshot`` call continues after the trailer, as etcdctl requires: zero bytes up
 to a multiple of 512 bytes, then the SHA-256 of everything before it.
@@ -546,7 +547,8 @@ class BackupReader(BlockReader):
 
 def _trailer_end(file: BinaryIO, size_bytes: int) -> int:
     """Return the position after the trailer of a seekable `file`, without verifying the file."""
-    # Only a file from etcd's Snapshot call continues after the trailer, and it has such a size.
+    # Only a file from etcd's Snapshot call continues after the trailer. Its size is a multiple of
+    # the alignment plus the SHA-256.
     if size_bytes % ETCD_ALIGNMENT != SHA256_BYTES:
         return size_bytes
     offset: int = PREAMBLE.size

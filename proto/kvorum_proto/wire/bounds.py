@@ -1,4 +1,7 @@
-"""The message of an OUT_OF_BOUNDS error. Replicas store it, so a new wording needs a new level."""
+"""The message of an OUT_OF_BOUNDS error.
+
+Replicas store the message in their state, so a new wording needs a new feature level.
+"""
 
 SHOWN_KEY_BYTES = 100
 

@@ -21,5 +21,7 @@ RELAYED_METHODS = (
     "Cluster/Reclaim",
     "Cluster/Backup",
 )
-"""Logins are not relayed, because their checks depend on the caller's own connection."""
+"""The calls that a node relays. Logins are omitted, because their checks depend on the caller's own
+connection.
+"""
 LEVEL_TOO_LOW = f"nodes relay to other members only from feature level {RELAY_LEVEL} on"

@@ -7,6 +7,7 @@ finds the rule from the message, so the phrases below are part of the protocol: 
 from kvorum_proto.command_pb2 import DISK_FULL, INVALID_REQUEST, LIMIT_EXCEEDED, Error
 
 EXPIRY_LAG = "expiry_lag"
+"""The rule of a BUSY error when keys with a TTL are written faster than they can be expired."""
 DUPLICATE_KEY = "duplicate_key"
 STORAGE_QUOTA = "storage_quota_bytes"
 PASSWORD_MUST_MATCH = "password_must_match"
@@ -50,8 +51,8 @@ def login_rule_of(status: str, message: str) -> str:
     its stream.
 
     The status alone is ambiguous: TLS errors and invalid tokens are also UNAUTHENTICATED, and a
-    cluster with auth disabled also responds with FAILED_PRECONDITION. Released clients depend on
-    these statuses, and the end of a stream has no other field.
+    cluster with auth disabled also responds with FAILED_PRECONDITION. The statuses cannot change,
+    because released clients depend on them, and the end of a stream has no field for a rule.
     """
     if status == "UNAUTHENTICATED" and WRONG_PASSWORD in message:
         return PASSWORD_MUST_MATCH
@@ -61,4 +62,4 @@ def login_rule_of(status: str, message: str) -> str:
 
 
 CLOCK_SKEW_US_MAX = 5_000_000
-"""The difference between two clocks, in microseconds, from which one of them counts as wrong."""
+"""The difference between two clocks, in microseconds, above which one of them counts as wrong."""

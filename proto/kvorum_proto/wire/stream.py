@@ -42,7 +42,9 @@ TLS_SECONDS_MAX = 15.0
 NEXT_ADDRESS_SECONDS = 0.25
 """The Happy Eyeballs delay before the next address of a host is tried in parallel."""
 RECEIVE_BYTES = 96 << 10
-"""The buffer of one ``recv``. glibc would map and unmap asyncio's 256 KiB for every message."""
+"""The buffer size of one ``recv``. With asyncio's default of 256 KiB, glibc would map and unmap the
+buffer for every message.
+"""
 UNREAD_BYTES_MAX = 1 << 20
 UNSENT_BYTES_MAX = 1 << 20
 LEAVE_SECONDS_MAX = 1.0
@@ -423,7 +425,7 @@ async def dial(
     The caller must close it. With `tls`, the peer's certificate must match `server_name`, which
     defaults to the host and may be ANY_NODE. `token` authenticates the caller. Raise StreamBroken
     on failure, at the latest after CONNECT_SECONDS_MAX plus, with `tls`, TLS_SECONDS_MAX.
-    `on_connect` is called before the TLS handshake.
+    With `tls`, `on_connect` is called between the TCP connection and the TLS handshake.
     """
     transport, stream = await _connect(
         address,
@@ -529,7 +531,8 @@ async def _reach(
         delay = NEXT_ADDRESS_SECONDS if len(found) > 1 else None
         connection = await start_connection(found, happy_eyeballs_delay=delay)
     on_connect()
-    # The long timeout is for a busy node. The kernel detects a dead machine earlier.
+    # TLS_SECONDS_MAX is long, to allow for a busy node. Enable keepalive before the handshake, so
+    # that the kernel detects a dead machine sooner.
     _keep_alive(connection, UNACKNOWLEDGED_MS_MAX)
     if not isinstance(loop, asyncio.BaseEventLoop):  # uvloop
         connection = _UvloopSocket(fileno=connection.detach())

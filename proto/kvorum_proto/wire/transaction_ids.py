@@ -10,10 +10,10 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the ticket of the transaction `number`.
+    """Return the ticket of the transaction whose `TransactionId` has this `number`.
 
-    A ticket identifies the transaction's entry in a node's lock queue. A retry has a new number,
-    but can reuse the ticket to keep its position in that queue.
+    A ticket identifies the transaction's reservation in a leader's lock queue. A retry has a new
+    number, but can start it with the same ticket to keep its position in that queue.
     """
     return number[:TICKET_BYTES]
 

@@ -4,7 +4,7 @@ from kvorum_proto.command_pb2 import TransactionPart, Txn
 
 
 def is_read_only(txn: Txn) -> bool:
-    """Return whether both branches of `txn`, at any depth, have only ranges."""
+    """Return whether both branches of `txn`, at any depth, contain only range reads."""
     return all(
         is_read_only(operation.txn) if operation.HasField("txn") else operation.HasField("range")
         for operation in txn.success[:] + txn.failure[:]
