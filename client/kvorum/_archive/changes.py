@@ -13,6 +13,8 @@ from kvorum_proto.wire.backup_file import encode_item
 Record = tuple[bytes, int, bytes]
 """A key, its lease, and the encoded item. The item is empty if the key was deleted."""
 
+# `part` is the number of a partition. `start` and `size` locate the encoded item in a separate
+# file.
 SCHEMA = """
 PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -32000;
@@ -24,7 +26,8 @@ CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
 # whole transaction, or else one revision. The three SELECTs collect a unit in `counted`, which
 # keeps it, if:
 # 1. another part of it is not late, because a transaction must not be split;
-# 2. it was prepared in all partitions by the restored time, so it may have been acknowledged; or
+# 2. it was prepared in all partitions by the restored time, so it may have been acknowledged, and
+#    it has a write up to `cut`, so the segment has all its writes; or
 # 3. a counted unit writes the same key afterwards, because that write may depend on it.
 DROP_LATE = """
 WITH RECURSIVE counted (unit) AS (
@@ -68,7 +71,8 @@ class SelectedChanges:
 
     def add(self, group: int, page: ChangePage) -> None:
         """Add the next changes of `group`."""
-        # A lease that a write has recorded is exact. The page describes it as it was when read.
+        # `page.leases` describes each lease as it was when the archiver read it. A write's own
+        # record of its lease is exact, so that record is used instead where it exists.
         recorded = {change.item.lease for change in page.changes if change.leases.ttl_ms}
         leases = (
             decode_lease(encoded) for lease, encoded in page.leases.items() if lease not in recorded

@@ -131,6 +131,7 @@ class Archiver:
         self._is_tail_suspect = False
         """Whether the next step must list the archive, instead of checking only its end."""
         self._is_chain_verified = False
+        """Whether the chain that existed at this archiver's start needs no further check."""
         self._damage_by_base: dict[str, str] = {}
         """The damage that was found in a chain, by the file name of the chain's base."""
         self._earlier_cut: Cut | None = None
@@ -549,9 +550,10 @@ class Archiver:
                 self._options.report("warning", f"{problem}; later times are not affected")
 
     async def expire(self) -> None:
-        """Delete the objects that the last segment marks as expired, and mark the next ones.
+        """Delete the objects that the last segment marks as expired, and choose the next ones.
 
-        In this order, an interrupted deletion does not look like damage.
+        The next segment marks the chosen objects, and a later call deletes them. An object is thus
+        marked before it is deleted, so an interrupted deletion does not look like damage.
         """
         numbers = await in_daemon_thread(self._archive.numbers)
         listed = await in_daemon_thread(lambda: Tail.read(self._archive, numbers))

@@ -117,7 +117,10 @@ class Index:
     def first(
         self, matches: Callable[[SegmentHeader], bool], numbers: Sequence[int]
     ) -> SegmentHeader | None:
-        """Return the first undamaged segment that `matches`. All later ones must match too."""
+        """Return the first undamaged segment that `matches`.
+
+        The search is a bisection, so all segments after a matching one must match too.
+        """
 
         def is_reached(position: int) -> bool:
             segment = self.archive.first_readable(numbers[position:])

@@ -80,8 +80,8 @@ class Merge:
         ):
             catalogs = self._collect(base, changes)
             log_times = self._log_times(changes)
-            # A partition's leases precede its items, but only the items of all partitions show
-            # which leases it needs.
+            # In a backup, a partition's leases precede its items. Which leases it needs is known
+            # only after the items of all partitions have been read, so the items are spooled first.
             groups = []
             try:
                 with self.archive.base(base) as reader:
@@ -201,6 +201,7 @@ def replayed_items(
     bounds = [
         SegmentGroup(floor=revision, cut=revision, through=revision) for revision in revisions
     ]
+    # With these bounds, the revisions alone select the changes, so the time 0 has no effect.
     with scratch_errors(None), closing(SelectedChanges(bounds, 0, None)) as changes:
         Merge(archive, last, last.time_us)._collect(last.base, changes)  # fills `changes`
         with archive.base(last.base) as reader:

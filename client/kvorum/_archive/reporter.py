@@ -26,7 +26,7 @@ def _encodable(text: str) -> str:
 class Reporter:
     """Sends each *finding* (damage or a gap) only once, so that a user can dismiss it.
 
-    The catalog stores the finding until then.
+    The catalog stores a finding until it is dismissed.
     """
 
     def __init__(self, feed: ChangeFeed, location: str, interval_seconds: float) -> None:
@@ -44,7 +44,10 @@ class Reporter:
             self._findings.damage_us = time.time_ns() // 1000
 
     async def is_known(self) -> bool:
-        """Return whether the cluster has a report of this location. It has none below level 8."""
+        """Return whether the cluster has a report of this location.
+
+        A cluster below feature level 8 stores no reports.
+        """
         archives = await self._feed.reported_archives()
         return any(archive.location == self._location for archive in archives)
 

@@ -13,7 +13,10 @@ from kvorum_proto.durability import make_durably, sync_directory
 from kvorum_proto.staged_file import staged_file
 
 EXCLUSIVE_BYTES_MAX = 4 << 20
-"""A larger object needs a unique name, because a multipart upload is not conditional."""
+"""The largest object that every store creates only if its name is free.
+
+A larger object needs a unique name, because a multipart upload to S3 is not conditional.
+"""
 
 
 class StoreFailed(ArchiveIOError):

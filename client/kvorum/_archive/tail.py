@@ -190,6 +190,8 @@ class Tail:
     def needs(self, header: SegmentHeader) -> bool:
         """Return whether the next segment, `header`, adds enough to be stored."""
         last = self.last.header
+        # This compares `floor` and not `after`. The changes between the two are stored already, but
+        # they may be dated after the end of `last`, so only a new segment makes them restorable.
         has_changes = any(bounds.floor < bounds.through for bounds in header.groups)
         has_metadata = (
             header.HasField("catalog")

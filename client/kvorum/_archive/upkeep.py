@@ -20,7 +20,9 @@ DEFAULT_KEEP_US = 30 * DAY_US
 IDLE_BASE_US = 7 * DAY_US
 """Even an idle cluster needs new bases, because a restore reads all segments since the last one."""
 OUTGROWN_BYTES_MIN = 256 << 20
-"""A base is also due when its segments exceed both this size and its own."""
+"""A new base is also due when the segments since the current base are larger than that base, and
+larger than this size.
+"""
 
 
 def check_store(store: Store) -> None:

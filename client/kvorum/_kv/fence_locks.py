@@ -17,7 +17,10 @@ from kvorum_proto import command_pb2 as wire
 
 _NO_RESPONSE = "the partition of the lock did not respond in time; nothing was written"
 _OVERRUN_SECONDS_MAX = 0.05
-"""How long after its deadline a write waits for the shared request, whose error names the cause."""
+"""How long past its own deadline a write waits for the shared request.
+
+The error of that request names the cause, which a plain timeout would not.
+"""
 
 _unsent: dict[Hashable, "FenceLocks"] = {}
 """The transactions whose task has not started, so that further writes can still join them."""

@@ -123,8 +123,9 @@ class _FencedWrite:
             if is_old:
                 return await self._commit(identity)
             pending = self._start(identity)
-            # A command that has to wait, for example for a locked key, needs its transaction to
-            # stay pending. The first attempt assumes that it will not wait.
+            # Leaving the block ends the transaction, but a command that has to wait, for example
+            # for a locked key, needs the transaction to stay pending. The first attempt assumes
+            # that the command will not wait, and leaves the block before the response.
             if is_retry or locks.writes > EARLY_END_WRITES_MAX:
                 return await self._finish(pending)
         return await self._finish(pending)
@@ -177,8 +178,9 @@ class _FencedWrite:
         must_reread = False
         if self._arm != "put" or command.previous:
             found = await self._get(revision=0)
-            # Normally the commit validates this read. That keeps failing for a key that is written
-            # often, so after a conflict the key is instead read from the history afterwards.
+            # Normally the commit validates this read. That validation keeps failing for a key that
+            # is written often. After a conflict, the commit therefore omits it, and the key is read
+            # again afterwards, at the revision before the commit.
             if not self.is_contended:
                 part.reads.add(key=key, mod_revision=found.item.mod_revision)
             elif self._arm == "delete":
@@ -204,7 +206,8 @@ class _FencedWrite:
         if must_reread:
             try:
                 found = await self._get(response.revision - 1)
-            except KvorumError as error:  # any other error would invite a retry
+            except KvorumError as error:
+                # The write was applied. Any other error class would say that a retry is safe.
                 raise UnknownOutcome(
                     f"the {self._arm} was applied, but its result could not be read: {error}"
                 ) from error

@@ -173,7 +173,7 @@ class Lease:
                     since = leases.now()
                     renewal = caller.start_urgent(route, renewing, LEASE_KEEP_ALIVE, None)
                     (ttl_ms,) = await caller.finish(renewal)
-                    is_granted = ttl_ms > 0
+                    is_granted = ttl_ms > 0  # otherwise that grant has expired, so grant again
             since = await leases.renew_if_late(group, self._id, ttl=self.ttl, since=since)
         finally:
             if not self._is_open:  # the lease ended while its grant was in flight

@@ -32,7 +32,7 @@ JSON, and JavaScript and jq round larger integers.
 """
 MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
 """The lowest id of a lease that the client renews automatically. Such a lease exists only in the
-partitions that use it, so `keep_alive` does not fail if others lack it.
+partitions that use it, so `keep_alive` does not fail if other partitions lack it.
 """
 
 
@@ -171,8 +171,8 @@ class LeaseKeeper:
                 continue
             error = future.exception()
             if isinstance(error, LeaseNotFound):
-                # Another client revoked the lease, unless the response is so late that the lease
-                # may have expired after its last use.
+                # If the TTL has not passed yet, another client must have revoked the lease.
+                # Otherwise the lease may just have expired while this revocation was in flight.
                 kept_lease.was_missing = self.now() < kept_lease.expires_at
             elif error is None and future.result().ending:
                 deleting.append(kept_lease.group)
@@ -264,6 +264,7 @@ class LeaseKeeper:
             self._set_timer()
 
         route = self.caller.dispatcher.route(group)
+        # A renewal is due after a third of the TTL, so this timeout leaves time for a retry.
         wait_timeout = min(kept_lease.ttl for kept_lease in due) / 2
         try:
             _, future = self.caller.start_urgent(route, batch, LEASE_KEEP_ALIVE, wait_timeout)

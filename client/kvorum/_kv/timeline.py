@@ -112,8 +112,10 @@ class Timeline:
         if isinstance(point, RelativeTime):
             await self._check_own_clock(point)
         results = await self.resolve(to_microseconds(point))
-        # Undated revisions precede all dated ones, also those of other groups. If `point` is known
-        # to follow them, a group without a dated write until then is at its last undated revision.
+        # A group whose first dated write is after `point` is at its last undated revision, but only
+        # if `point` is known to follow all undated revisions. Those precede the dated revisions of
+        # every group. It is therefore enough that some group has a dated revision at `point`, or
+        # that `point` is the instant before the first dated write.
         follows_undated = any(result.revision for result in results.values())
         if to_microseconds(point) == _last_undated_us(results.values()):
             follows_undated = True
@@ -222,7 +224,8 @@ class Timeline:
         """Yield the retained changes in `group`, newest first.
 
         With the revision `after`, yield all later changes or raise `Compacted`, unless
-        `allow_compacted`. The revision `until` is an inclusive upper bound, unless it is 0.
+        `allow_compacted`. The revision `until` is an inclusive upper bound, unless it is 0. With
+        `transactions_only`, a node may omit the transactions that started after `started_until_us`.
         """
         query = Query()
         count = 0

@@ -55,6 +55,7 @@ CHECKS = 2
 watch moves to another node. One check is not enough, because a healthy follower lags briefly.
 """
 CHECK_SECONDS = 0.1
+"""How long a check waits for a progress notification, and the pause after a failed check."""
 
 
 class Watch:

@@ -3,7 +3,7 @@
 Each waiter in the cluster costs a lease and a watch, so a thousand tasks could exhaust their user's
 limits. The callers beyond `ADMITTED_MAX` are *deferred*: they wait in the process, in order, until
 they are *admitted*. Their timeouts start once an admitted caller finds the lock taken, and they
-fail together with an admitted caller in an outage. A holder does not count as admitted, so a stuck
+fail when an admitted caller fails, as in an outage. A holder does not count as admitted, so a stuck
 holder cannot block the deferred callers after `break_lock`.
 """
 
@@ -63,8 +63,9 @@ class Admission:
                     if not (has_leases and isinstance(error, LimitExceeded)):
                         self._fail_deferred(error)
                         raise
-                # The object's other callers use some of the user's leases or watches, and will
-                # free them. Instead of failing, wait and admit only one caller at a time.
+                # `LimitExceeded` may be due to the leases and watches of this object's other
+                # callers, which will free them. Instead of failing, wait and admit only one caller
+                # at a time.
                 self._capacity = 1
                 waiter.turn.clear()
                 self._begin_deferred()

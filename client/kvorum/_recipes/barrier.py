@@ -195,6 +195,7 @@ class DoubleBarrier:
         try:
             async with aclosing(mirrored(self._client, self._prefix)) as states:
                 async for state in states:
+                    # The key has received a round number, or it was deleted.
                     if state.get(contender.key) != b"":
                         break
                     parties = complete(state, contender.key, self._parties)

@@ -110,7 +110,10 @@ class Contender:
             self.lose()
 
     def _announce_handover(self) -> None:
-        """Rewrite the key unchanged. If that fails or is late, the next waiter reads the queue."""
+        """Rewrite the key unchanged, which signals a handover (see `wait_queue`).
+
+        If the write fails or arrives after the deletion, the next waiter reads the queue as usual.
+        """
         caller = self._leases.caller
         # These options make the put fail instead of recreating a deleted key.
         put = Put(key=self.key, ignore_value=True, ignore_lease=True)

@@ -19,6 +19,7 @@ from kvorum._recipes.admission import Admission
 from kvorum._recipes.contender import Contender
 
 DISOWNED_MAX = 64
+"""The number of disowned holds that a client keeps. Their releases may never come."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,7 +53,9 @@ class Hold:
         return self.owner.has_left_pool() and not self.owner.shares_generator(caller)
 
     def is_ambiguous(self, caller: Owner) -> bool:
-        """Return whether `caller` may act for another hold although it has this one's thread."""
+        """Return whether `caller`, although it runs in this hold's pool thread, may be acting for
+        another hold.
+        """
         return self.is_anonymous(caller) and self.lock.has_rival(self)
 
     def encloses(self, caller: Owner, *, is_block: bool) -> bool:
@@ -100,8 +103,9 @@ class LockState:
     def releasable(self) -> list[Hold]:
         """Return the holds that an unrelated thread or task may release.
 
-        The owner of a disowned hold may have left its release to another thread. That hold counts
-        only until the next acquisition, or it would absorb every later release.
+        The owner of a disowned hold may have left the release to another thread, so such a hold is
+        included, but only until the next acquisition. If its release never came, it would otherwise
+        absorb the release of every later hold.
         """
         holds = [hold for hold in list(self.holds) if not (hold.is_released or hold.is_block)]
         return [hold for hold in holds if hold.disowned_at in (None, self.acquisitions)]
@@ -109,8 +113,8 @@ class LockState:
     def has_rival(self, hold: Hold) -> bool:
         """Return whether a call that seems to come from `hold` may come from another holder.
 
-        That needs a lost holder and a valid one. If each has its own executor, they never share a
-        thread.
+        The two can be confused only if one has lost the lock and the other has not. Holders in
+        different executors never share a thread, so they are not rivals.
         """
         for other in (*self.claimed(), *self.releasable()):
             is_opposite = other.contender.is_held != hold.contender.is_held
@@ -121,10 +125,10 @@ class LockState:
     def match_releases(self) -> list[Hold]:
         """Return the holds that `unmatched_releases` must have ended, and subtract their number.
 
-        After `break_lock` or an expiry, such a release comes from the lost holder or from its
-        successor. To end the successor's hold could admit a second holder. To end the lost one
-        could give its holder the successor's token. Both holds therefore stay until further
-        releases show which of them have ended.
+        After `break_lock` or an expiry, an unmatched release may come from the lost holder or from
+        its successor, and a wrong guess is unsafe. Ending the successor's hold would free a lock
+        that is still in use. Ending the lost hold would let its holder see the successor's token.
+        Both holds therefore stay until further releases show which of them have ended.
         """
         if not self.unmatched_releases:
             return []

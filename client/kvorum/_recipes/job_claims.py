@@ -121,10 +121,11 @@ class Claims:
             holder, results = await send_grant(
                 client.leases, keys.held, batch, lease, self._ttl_ms, undo
             )
-        except (NotEmpty, LimitExceeded):  # low txn limits may still admit a single claim
+        except (NotEmpty, LimitExceeded):
+            # The chain may exceed a low limit on txns. A registered consumer sends single claims.
             return None
         except (DeadlineExceeded, Locked):
-            timer.begin()
+            timer.begin()  # a stalled transaction must not suspend the caller's timeout
             return None
         return self._taken(holder, holder.token, results)
 
@@ -174,7 +175,9 @@ class Claims:
                         timer.resume()
                     # Events cannot reveal the jobs beyond the keys read, so read again.
                     may_be_truncated = len(lines) >= keys_read
-                    # Consumers sort before jobs, so if a job was read, a missing consumer is gone.
+                    # Consumer keys sort before job keys. If a job was read but the key of
+                    # `contender` was not, that key was deleted, and reading more keys cannot find
+                    # it.
                     needs_more_keys = not jobs or contender.key in lines
                     if may_be_truncated and needs_more_keys:
                         break
@@ -240,7 +243,8 @@ class Claims:
         client = self._client
         keys = self._keys
         seconds = FIRST_READ_SHARE * client.caller.seconds(None)
-        # This range has no keys, but every prepared append locks it.
+        # This range is above all job ids, so it has no keys. A transaction that is adding a job
+        # locks it, and the read then fails with `Locked`.
         query = Query()
         query.range.key, query.range.range_end = keys.job + b"f" * DIGITS, prefix_end(keys.job)
         route = client.caller.dispatcher.route(contender.kept_lease.group)
@@ -252,6 +256,7 @@ class Claims:
             client, keys.lines, limit=self._keys_read, timeout=seconds, ignores_locks=True
         )
         jobs, ahead = match(lines, contender.key)
+        # A consumer behind the first `WATCHERS` may be sleeping in `_wait`, and not see the job.
         return bool(jobs) and len(ahead) < WATCHERS
 
     def _start_claim(self, txn: wire.Txn, job: bytes) -> None:

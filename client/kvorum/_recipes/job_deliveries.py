@@ -56,6 +56,7 @@ class RetryPolicy:
         >>> [RetryPolicy(1000).pause_ms(deliveries) for deliveries in (1, 2, 3, 10**9)]
         [1000, 2000, 4000, 600000]
         """
+        # This many doublings take even 1 ms past the maximum, so the shift can stay small.
         doublings = min(deliveries - 1, PAUSE_MS_MAX.bit_length())
         return min(self.delay_ms << doublings, max(self.delay_ms, PAUSE_MS_MAX))
 
@@ -93,7 +94,8 @@ class Deliveries:
                 taken = await self._claims.claim(timer)
                 if taken is None:  # the lease was lost, so register again
                     continue
-                # This check at the claim also counts the deliveries that killed their consumers.
+                # A consumer that crashes cannot apply `deliveries_max`, so the next claim checks
+                # the limit too.
                 if not 0 < policy.deliveries_max < taken.deliveries:
                     break
                 await self._give_up(taken)
@@ -107,7 +109,7 @@ class Deliveries:
         return taken
 
     async def _give_up(self, taken: Taken) -> None:
-        """Keep a job as failed, because it was claimed once too often."""
+        """Mark a job as failed, because this claim exceeds `deliveries_max`."""
         try:
             await self._end(taken, [*self.keys.fail(taken.job, UNFINISHED), self._uncount(taken)])
         except (DeadlineExceeded, UnknownOutcome):
@@ -159,7 +161,9 @@ class Deliveries:
     async def _end(
         self, taken: Taken, changes: Sequence[Operation], timeout: float | None = None
     ) -> bool:
-        """Apply `changes` and revoke the claim, if that is still valid. Return whether it was."""
+        """Apply `changes` and revoke the claim, if the claim is still valid. Return whether
+        it was.
+        """
         kept_lease = taken.contender.kept_lease
         is_claimed = Field("lease", self.keys.held + taken.job) == kept_lease.lease
         batch = CommandBatch()

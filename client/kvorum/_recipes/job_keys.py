@@ -13,8 +13,8 @@ deliveries/<job>      Stores the number of times the job was claimed.
 The *line* is the range `line/`. Every take reads it, so delayed and failed jobs are outside it. The
 first two kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
 
-A job in the line has no other keys than in release 0.5, so a consumer of that release can finish
-it. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
+A job in the line has only the keys that it had in release 0.5, so a consumer of that release can
+finish it. Ids and due times have 16 hexadecimal digits. A due time is in Unix milliseconds.
 """
 
 from collections.abc import Iterable
@@ -47,6 +47,7 @@ class Keys:
     @property
     def unfinished(self) -> tuple[RecipeKey, RecipeKey]:
         """The range with one key for each waiting, running or delayed job."""
+        # No key sorts between `line/job/` and `line_delayed/`, so one range covers both prefixes.
         return self.job, RecipeKey(prefix_end(self.delayed))
 
     def appends(self, value: bytes, due_ms: int | None) -> list[wire.Put]:

@@ -18,7 +18,7 @@ from kvorum._types import Duration, Item
 JobState: TypeAlias = Literal["waiting", "running", "delayed", "failed"]
 
 LISTED_PAGE_JOBS = 32
-"""The jobs whose values a listing reads together. Each value may have 1.5 MiB."""
+"""The number of jobs that a listing reads together. A value may have 1.5 MiB by default."""
 CHANGED_PAGE_JOBS = 256
 
 
@@ -94,13 +94,14 @@ class Repair:
             )
             counts.append(await count)
         in_line, running, delayed, failed, consumers = counts
+        # The counts are separate reads, so `running` may exceed `in_line`.
         return QueueCounts(max(0, in_line - running), running, delayed, failed, consumers)
 
     async def _next_id(self) -> bytes:
         """Return the lowest id that a future job can have.
 
-        A transaction that is adding a job locks the ids from there on. Reads that end before them
-        therefore work even if its client has died.
+        A transaction that is adding a job locks all ids from this one on. A read of only the lower
+        ids is therefore not blocked, even if the client of that transaction has died.
         """
         caller = self.client.caller
         key = self.keys.payload
@@ -193,7 +194,8 @@ class Repair:
         keys = self.keys
         deletes = [Delete(key) for key in (*keys.of_running(job), keys.failed + job)]
         is_in_state = self._conditions(job, state)
-        # Only the stored due time leads to the key under `later/`, so first assume there is none.
+        # The name of a delayed job's key under `later/` contains its due time, which is not known
+        # yet. The first txn assumes that the job is not delayed, and otherwise reads the due time.
         delayed: Item | None = None
         while True:
             revision = 0 if delayed is None else delayed.mod_revision

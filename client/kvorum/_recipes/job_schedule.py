@@ -5,7 +5,7 @@ client has just done so. While takes are waiting, one task of their client sleep
 due time. A move is a conditional txn, so competing clients move a job only once.
 
 Due times are on the wall clock of the partition's leader, which all clients share. Unlike log time,
-it also applies in a restored cluster. A wrong clock only makes jobs early or late.
+that clock is also valid in a restored cluster. A wrong clock only makes jobs early or late.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ FIRST_READ_SHARE = 0.1
 MOVES_MAX = 32
 """The number of jobs in one txn. It stays below the default `transaction_operations_max`."""
 SCHEDULES_MAX = 1024
-"""The number of queues above which a client forgets those that it is not waiting for."""
+"""At this number of schedules, a client drops those for which no take is waiting."""
 
 
 class Schedule:
@@ -200,7 +200,7 @@ class Schedule:
         seconds = None
         if self._due_at < math.inf:
             seconds = min(self._due_at - self._now(), SLEEP_SECONDS_MAX)
-            if seconds <= CHECK_SECONDS:
+            if seconds <= CHECK_SECONDS:  # `_follow` sleeps for so short a time without a watch
                 return
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):

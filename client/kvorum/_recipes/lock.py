@@ -16,9 +16,9 @@ releases the successor's hold. The first rule that applies to a caller decides:
 2. It has *inherited* a hold if its context is a copy of the owner's, as in a child task. It can
    use that hold's token and fence, and can release a hold that came from `acquire`.
 3. Otherwise it is *unrelated*. The properties describe the oldest hold, which after a loss is the
-   lost one. Its release may come from a lost holder, so such releases are counted, and end a
-   valid hold only once they outnumber the lost holds.
-   It gets a fence only in the cases that `_borrow` accepts.
+   lost one. An unrelated caller may be acting for a lost holder. Its releases are therefore
+   counted as *unmatched*, and end a valid hold only once they outnumber the lost holds. It gets a
+   fence only in the cases that `_borrow` accepts.
 
 There are three special cases:
 
@@ -556,6 +556,7 @@ class Lock:
         candidates = self._exiting(Owner.of_caller())
         unreleased = [hold for hold in candidates if not hold.is_released]
         has_lost_and_valid = len({hold.contender.is_held for hold in unreleased}) > 1
+        # The exit may be that of a lost block, so it must not simply release the valid hold.
         if has_lost_and_valid:
             loss = await self._exit_after_loss(unreleased)
             return None if error else loss
@@ -648,8 +649,8 @@ class Lock:
                 f"{self._name} is held by another thread or task, so nothing was written; to write "
                 f"for that holder, {remedy}"
             )
-        # Programs for earlier releases rely on this case, although a pool's thread may match by
-        # chance.
+        # A pool's thread may match by chance, but programs that were written for earlier releases
+        # rely on this case. It therefore causes a warning and not an error.
         warn_application(
             f"this thread acquired {self._name} in another context, possibly for another request; "
             f"to write for the right holder, {remedy}"

@@ -55,8 +55,8 @@ def _check_function(function: Callable[..., Any], *, is_async: bool) -> None:
 def _checked_result(function: Callable[..., Any], result: object) -> object:
     """Return `result`, unless it has a body that would start after the release.
 
-    Only the result shows this. One wrapper of an async function returns its coroutine, whereas
-    another, such as `async_to_sync`, runs it.
+    `_check_function` cannot detect this for a plain function that wraps an async one. Such a
+    wrapper may return the coroutine, or it may run the coroutine, as `async_to_sync` does.
     """
     if inspect.iscoroutine(result):
         result.close()  # avoids a warning that it was never awaited

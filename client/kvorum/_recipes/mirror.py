@@ -98,7 +98,8 @@ async def mirrored(
 
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
     watch = client.watch(start=RecipeKey(start), end=RecipeKey(end), **options)
-    # A node that lags behind its leader would delay a waiter, so a silent watch checks for that.
+    # A node that lags behind its leader would delay the waiter. With this option, a watch that
+    # receives no events compares its node with the leader, and moves if the node lags.
     watch.checks_silence = True
     return watch
 

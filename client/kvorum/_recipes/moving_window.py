@@ -82,7 +82,8 @@ class MovingWindows:
     async def _decide(self, key: bytes, seconds: int, batch: list[_Request]) -> None:
         """Accept or reject each hit of `batch`, in order."""
         loop = asyncio.get_running_loop()
-        # Each request has its own deadline, which the client extends if the process was paused.
+        # The batch has no overall deadline. Each request has its own, which the client extends if
+        # the process was paused. `conflicts_end_at` limits only the retries after conflicts.
         item = await self.client.get(key)
         conflicts_end_at = None
         # Each conflict is another client's accepted hit, so some client always makes progress.

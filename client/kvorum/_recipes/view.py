@@ -172,6 +172,7 @@ class View(Mapping[bytes, Item]):
         """The revision up to which this view includes all changes. Each partition has its own
         revision; this is the lowest of them.
         """
+        # `places` has the next revision to deliver. It is empty until the view is loaded.
         return min(self._watch.places.values(), default=1) - 1
 
     @property

@@ -4,10 +4,10 @@ Each client in the queue has a key, and the keys sort in order of arrival. A cli
 lock watches only the key directly ahead of its own. When that key is deleted, the client reads the
 queue again. Releasing a lock therefore wakes only one client.
 
-That read is needed because the deleted key may have been a waiter's. A holder of an exclusive lock
-can save it by a *handover*: it rewrites its key just before the deletion. No key is ahead of a
-holder's, so the next client then holds the lock. Only a holder that had to wait does this, because
-an uncontended lock should not pay for the write.
+That read is needed because the deleted key may have been a waiter's. A *handover* avoids the read:
+the holder of an exclusive lock rewrites its key just before the deletion. No key is ahead of a
+holder's key, so the next client knows that it now holds the lock. Only a holder that had to wait
+does this, because an uncontended lock should not pay for the write.
 
 A client gets one of a semaphore's N permits when fewer than N keys are ahead of its own. A waiting
 client watches up to 2N - 1 keys directly ahead of its own. It reads the queue again when fewer than
@@ -78,7 +78,8 @@ class WaitQueue:
         """
         if begin is not None:
             return await self._join(ttl_ms, value, begin)
-        # A read is cheaper than a failed write, but would add a round trip to a free lock.
+        # A read is cheaper than a failed write, but adds a round trip if the lock is free. The
+        # client therefore reads first only if its previous attempt has failed recently.
         failed = self._client.failed_tries
         now = self._client.leases.now()
         is_probably_held = now - failed.get(self.prefix, -inf) < RECENT_SECONDS
@@ -202,7 +203,8 @@ class WaitQueue:
         reads = [_nearest(prefix, prefix + token, self._watched_max) for prefix in self._behind]
         reads.append(_nearest(contender.key, b"", 1))
         # No key can appear ahead of an existing one. Any state since the registration can therefore
-        # prove that the wait is over, even that of a deposed leader.
+        # prove that the wait is over, even that of a deposed leader. Any other result may be
+        # outdated, so a linearizable read confirms it.
         for consistency in (Query.OPTIMISTIC, Query.LINEARIZABLE):
             queries = [Query(range=read, consistency=consistency) for read in reads]
             *pages, own = await self._read(queries, None)

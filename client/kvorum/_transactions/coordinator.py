@@ -76,7 +76,8 @@ def identity_of(text: str) -> TransactionId:
 def primary_of(parts: Mapping[int, TransactionPart]) -> int:
     """Choose the primary: among the groups with writes, the one with the most reads."""
     # The primary validates its reads and applies its writes in one step, after the other groups
-    # have prepared. It therefore locks no keys, so this choice saves locks.
+    # have prepared. The primary therefore locks no keys, so choosing the group with the most reads
+    # saves the most read locks.
     written = [group for group, part in parts.items() if part.writes]
     assert written, "a commit requires a write"
     return max(written, key=lambda group: len(parts[group].reads) + len(parts[group].scans))

@@ -26,7 +26,7 @@ that were read, and this transaction cannot read them again.
 """
 
 MISMATCHES_MAX = 8
-"""How often an attempt may reuse a reservation although it writes other keys."""
+"""How often a reservation is reused after an attempt whose writes differ from the reserved ones."""
 
 OVERRUNS_MAX = 2
 """The number of failed attempts that may outlast their reservation before reserving stops.
@@ -74,7 +74,8 @@ class Retries:
         elapsed = loop.time() - self._started_at
         self._failures += 1
         if self._may_reserve and isinstance(error, Locked) and error._has_yielded:
-            # Others are queued already. More random attempts would only get in their way.
+            # Other requests are in the leader's lock queue already, and more random attempts would
+            # only delay them. Skip to the reservation.
             self._failures = max(self._failures, RANDOM_RETRIES + 1)
         if self._reservation is not None and elapsed > self._hold_seconds:
             self._overruns += 1
@@ -85,8 +86,8 @@ class Retries:
         return not self.budget.is_exhausted
 
     async def _reserve(self, parts: Mapping[int, TransactionPart], elapsed: float) -> bool:
-        # A retry can succeed even while other clients keep reserving the keys, because the leader
-        # admits previously rejected requests between two reservations.
+        # A retry without a reservation can succeed even while other clients keep reserving the
+        # keys, because the leader admits previously rejected requests between two reservations.
         random_retries = RANDOM_RETRIES if self._may_reserve else RANDOM_RETRIES_OF_READS
         if not parts or self._failures <= random_retries or self._overruns >= OVERRUNS_MAX:
             return False

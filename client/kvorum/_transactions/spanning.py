@@ -52,7 +52,8 @@ DELETED_KEYS_MAX = 1000
 async def apply_txn(client: TransactionMethods, txn: Txn, holding: Holding = None) -> TxnResult:
     """Apply `txn` as one request if possible, and otherwise as a transaction.
 
-    A transaction returns no `previous` items and cannot run a nested txn.
+    A transaction returns no `previous` items and cannot run a nested txn. It evaluates each
+    condition for a single key, so the conditions must not have an `end`.
     """
     # The conditions of a nested txn could depend on earlier writes, which are not committed yet.
     has_nested = any(isinstance(operation, Txn) for operation in (*txn.then, *txn.otherwise))

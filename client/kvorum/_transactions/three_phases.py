@@ -38,6 +38,7 @@ class Phase(enum.Enum):
     PRE_COMMIT = enum.auto()
     COMMITTED = enum.auto()
     DROPPED = enum.auto()
+    """A group aborted the transaction before the pre-commit reached it."""
 
 
 class ThreePhaseCoordinator:

@@ -586,7 +586,8 @@ class Transaction:
         """End a transaction whose block has raised no exception."""
         if self._parts.is_empty and not self._fences:
             return
-        # Without `run_transaction`, only the commit is retried; see `RANDOM_RETRIES_OF_READS`.
+        # Without `run_transaction`, only the commit is retried. If the transaction has read single
+        # keys, a reservation is then its last resort; see `RANDOM_RETRIES_OF_READS`.
         is_blind = not self._parts.has_reads
         retries = self._retries or Retries(self._caller, self._timeout, may_reserve=is_blind)
         try:
@@ -640,7 +641,7 @@ class Transaction:
     async def _end(self, retries: Retries) -> None:
         """Commit the writes, or validate the reads if there are no writes.
 
-        After `Locked`, retry for as long as that can help.
+        After `Locked`, retry until the deadline, unless `run_transaction` should repeat the reads.
         """
         loop = asyncio.get_running_loop()
         budget = retries.budget
@@ -669,9 +670,9 @@ class Transaction:
             except RETRIED as error:
                 budget.record_failure(loop.time() - started_at)
                 await self._check_fences()  # a node reports a lost hold as a conflict
-                # The holder of the lock is probably about to change the keys that were read. In
-                # that case, retrying only the commit is futile, so let `run_transaction` rerun the
-                # whole transaction.
+                # After `Locked`, the transaction that has locked the keys is probably about to
+                # change those that were read. Retrying only the commit is then futile, so let
+                # `run_transaction` rerun the whole transaction.
                 must_read_again = (
                     self._is_repeated and self._parts.has_writes and self._parts.has_reads
                 )
@@ -711,6 +712,7 @@ class Transaction:
         deadline = retries.budget.deadline
         clock = self._caller.environment.clock
         primary = primary_of(parts)
+        # Convert the deadline to `clock`, which unlike the loop's clock runs during a suspend.
         until = clock() + deadline - asyncio.get_running_loop().time()
         self._identity = await new_identity(self._caller, primary, deadline, retries.ticket)
         # A single group commits in one step, which the 2PC coordinator does.

@@ -109,6 +109,7 @@ class Selection:
         for bound in (self.since, self.until):
             if isinstance(bound, int):
                 await self.timeline.at(bound)  # rejects a range in several partitions
+                # Such a bound is probably a Unix time that was passed as a revision.
                 if bound in UNIX_TIMES and max(newest.values()) < UNIX_TIMES.start:
                     raise FutureRevision(
                         f"revision {bound} is in the future{unix_time_hint(bound)}"
@@ -228,14 +229,16 @@ def signature_of(group: int, write: list[HistoryEvent]) -> str:
         return first.author.transaction.hex()
     if first.author.range_delete:
         return f"range.{first.author.user}.{first.author.range_delete:x}"
-    # A large range delete is applied in several revisions. If they lack the id `range_delete`, they
-    # are not joined. A change that is listed as two can be undone in two steps, but the undo of two
-    # joined changes would restore unrelated keys.
+    # A large range delete is applied in several revisions. If they lack the id `range_delete`, each
+    # gets its own signature, because joining them would be a guess. A change that is listed as two
+    # can be undone in two steps, but the undo of two wrongly joined changes would restore unrelated
+    # keys.
     is_range_step = kind == "delete" and len(write) > 1 and not first.author.expired
     if kind == "change" or is_range_step or not first.time_us:
         return f"{group}.{first.item.mod_revision}"
-    # Without auth, only the top-level directory distinguishes concurrent writers. A leading slash
-    # does not end it, and a key without a slash in its first 64 bytes has none.
+    # Without auth, only the top-level directory distinguishes concurrent writers. The directory
+    # ends at the first slash after the key's first byte. It is empty if the first 64 bytes have no
+    # such slash.
     directory = first.item.key[: first.item.key.find(b"/", 1, 64) + 1]
     if first.author.expired:  # expiries have no writer
         directory = b""

@@ -26,7 +26,10 @@ from kvorum_proto.wire.tokens import partition_of
 Action: TypeAlias = Literal["restore", "change", "delete", "skip"]
 
 BATCH_KEYS_MAX = 500
-"""Per partition. Each key is read and written, and ``transaction_keys_max`` defaults to 1000."""
+"""The most keys of one partition in a transaction.
+
+Each key counts twice, as a read and as a write, and ``transaction_keys_max`` defaults to 1000.
+"""
 BATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
 ROW_OVERHEAD_BYTES = 48
 
@@ -323,6 +326,7 @@ class BackupState:
         """Yield the rows that turn `current` into this state, except in omitted partitions."""
         async for row in differences(self._items, current, selection):
             if self._doubtful and row.action == "delete":
+                # Partitions count from 0, but group 0 is the catalog.
                 group = partition_of(namespace + row.key, self._header.partitions) + 1
                 if group in self._doubtful:
                     self._keys[group] += 1

@@ -62,9 +62,10 @@ class Removal(NamedTuple):
     deadline: int = 0
     """The log time at which the key would have expired, or 0 if too little time remains."""
     shorter_leases: tuple[int, ...] = ()
-    """Of the lease that the key got instead and its latest one, those that end before `deadline`.
+    """The key's later leases that end before `deadline`.
 
-    The undo of a bulk change compares the former with the removed lease, and a revert the latter.
+    Two are considered. The undo of a bulk change needs the lease that replaced the removed one, and
+    a revert needs the key's latest lease.
     """
 
 

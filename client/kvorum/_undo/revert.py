@@ -32,7 +32,7 @@ from kvorum._undo.target import point_of, preceding, reject_unix_time
 from kvorum_proto.levels import EXPIRY_HISTORY_LEVEL
 
 READ_KEYS_MAX = 64
-"""The keys that are read at a time after a conflict. Their values may be large."""
+"""The number of keys that are read concurrently. It is low, because the values may be large."""
 BACKUP_HINT = (
     "for an older state, give a backup or an archive as --from-backup (Python: from_backup)"
 )

@@ -20,7 +20,7 @@ from kvorum_proto.times import from_microseconds, to_microseconds
 REVIEWED_KEYS_MAX = 100_000
 """Bounds the memory and the duration of a preview."""
 OTHER_CHANGES_MAX = 10_000
-"""The search for authors reads this many unrelated changes, and then queries single keys."""
+"""The search for authors reads about this many unrelated changes, and then queries single keys."""
 LOOKUPS_MAX = 500
 BULK_GAP_US = 1_000_000
 """A pause of this length ends a series of writes."""

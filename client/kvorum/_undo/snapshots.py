@@ -61,7 +61,7 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
             transactions_only=True,
             started_until_us=latest_us,
         ):
-            if _started_us(change) <= latest_us:
+            if _started_us(change) <= latest_us:  # a node may ignore `started_until_us`
                 earliest_us = min(earliest_us, change.author.started_us)
                 ceiling.setdefault(group, change.item.mod_revision)
     if not ceiling:

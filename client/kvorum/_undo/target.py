@@ -54,8 +54,8 @@ async def preceding(timeline: Timeline, point: int | datetime) -> int | datetime
 async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
     """Fail if `point` looks like a Unix time and is not known to be a revision.
 
-    A restore raises the revisions to such numbers. A key from the backup then seems to exist at
-    every skipped revision, so a mistaken time would be accepted.
+    A restore can raise the revisions into the range of Unix times. A key from the backup then seems
+    to exist at every skipped revision, so a time that is passed as a revision would be accepted.
     """
     if not isinstance(point, int) or point not in UNIX_TIMES or len(timeline.groups) > 1:
         return
@@ -73,6 +73,7 @@ async def reject_unix_time(timeline: Timeline, point: int | datetime) -> None:
     except FutureRevision:
         raise FutureRevision(message) from None
     except Compacted as error:
+        # A compacted number is still known to be a revision if the key was last written at it.
         item = await get(error.oldest_revision)
         if item is None or item.mod_revision != point:
             raise Compacted(message, error.oldest_revision) from None
