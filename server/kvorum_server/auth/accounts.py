@@ -35,11 +35,13 @@ CAPABILITIES = ("members", "backup", "users", "status")
 
 USERS_MAX = 10_000
 REMOVED_USERS_MAX = 1000
+"""The number of removed users whose names are kept, to name the authors of past changes."""
 ROLES_MAX = 1000
 GRANTS_MAX = 1000
 """Maximum number of grants per role."""
 NAME_BYTES_MAX = 64
 RENEWED_TOKENS_MAX = 100_000
+"""The maximum size of ``AccountTable.token_ends``. Further tokens are not renewed."""
 REVOKED_MAX = 10_000
 REVOKED_NAME_BYTES_MAX = 256
 
@@ -120,7 +122,7 @@ class AccountTable:
         return next((user.name for user in self.users.values() if user.number == number), None)
 
     def author_name(self, number: int) -> str:
-        """Return the name of a current or removed user, or ``#7`` if it is unknown."""
+        """Return the name of a current or removed user. If it is unknown, return ``#NUMBER``."""
         removed = (user.name for user in self.state.removed_users if user.number == number)
         return self.name_of(number) or next(removed, f"#{number}")
 

@@ -36,7 +36,9 @@ from kvorum_server.types import CATALOG_GROUP, TO_THE_END, GroupId
 RECORDS_MAX = 1000
 """The maximum number of recorded denials per turn. Further denials are only counted."""
 KEYS_MAX = 10
-"""The number of keys listed for one command, unless it wrote more audited keys."""
+"""The maximum number of keys listed for one command. It is exceeded if necessary to list all
+audited keys that the command may have written.
+"""
 RECENT_MAX = 50_000
 """The number of recorded commands whose retries are recognized."""
 
@@ -117,7 +119,9 @@ class Auditor:
             if group != CATALOG_GROUP and not self._is_audited(submission):
                 continue  # the common case: skip decoding the result
             if submission.record_archive.time_us:
-                continue  # sent every few seconds; only turning off the monitoring is audited
+                # An archiver reports its progress every few seconds. Only the deletion of a report,
+                # which has the time 0, is audited.
+                continue
             result = Result.FromString(encoded)
             if group != CATALOG_GROUP and not self._is_audited(submission, result):
                 continue
@@ -138,7 +142,7 @@ class Auditor:
                 group, submission, (what, about, encoded)
             ):
                 continue
-            # The revocation of another user's lease has no principal.
+            # `principal` is 0 if the sender may revoke any lease (see `Authorizer.user_to_log`).
             user = submission.author if what == "break_lock" else submission.principal
             self._records.append(
                 AuditRecord(
@@ -147,12 +151,13 @@ class Auditor:
             )
 
     def _is_audited(self, submission: Submission, result: Result | None = None) -> bool:
-        """Return whether `submission` must be recorded. Without a `result`, return whether any
-        outcome would have to be.
+        """Return whether `submission` must be recorded. Without a `result`, return whether it may
+        have to be recorded, depending on its result.
         """
         if submission.HasField("compact"):
             return True
         if submission.HasField("lease_revoke"):
+            # `holder` is set only if the revocation breaks a lock.
             return bool(submission.lease_revoke.holder)
         if not self._prefixes:
             return False
@@ -169,7 +174,8 @@ class Auditor:
         # The state machine also detects retries, but that is not enough here: the leader of the
         # first attempt may have failed before it recorded that attempt.
         is_step = submission.HasField("prepare") or submission.HasField("decide")
-        # Without one of these ids, a retry cannot be distinguished from a new command.
+        # Without a session, a request id or a transaction id, a retry cannot be distinguished from
+        # a new command.
         if not (submission.session or submission.request.id or is_step):
             return False
         sender = group, submission.principal, submission.session
@@ -229,7 +235,8 @@ def written(
 def _ranges_written_by(txn: Txn, result: Result | None) -> Iterator[tuple[bytes, bytes]]:
     if result is not None and result.HasField("txn"):
         executed = txn.success if result.txn.succeeded else txn.failure
-        # A duplicate gets the first result for its sequence number, even if its operations differ.
+        # The lengths can differ: a command that reuses a sequence number gets the stored result of
+        # the first command, whose operations may have been different.
         if len(executed) == len(result.txn.results):
             for operation, answer in zip(executed, result.txn.results, strict=True):
                 yield from written(operation, answer)

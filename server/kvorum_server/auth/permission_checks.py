@@ -52,9 +52,9 @@ def authorize_command(
             return None
         case "compact":
             compact = submission.compact
-            # etcd's Defragment sends this command, and requires only the capability. `revision`
-            # must be 0, because below feature level 7 the mode is ignored and that revision would
-            # be compacted.
+            # etcd's Defragment sends this form of the command, which needs only the capability
+            # `members`. `revision` must be 0, because below feature level 7 the mode is ignored and
+            # that revision would be compacted.
             if compact.mode == compact.DELETE_HIDDEN and not compact.revision:
                 return authorize_capability(permissions, "members")
             return _write(permissions, *EVERYTHING)
@@ -198,8 +198,8 @@ def _check_operation(
             return _check_txn(permissions, step.txn, lease_keys)
         case "lease_grant":
             return None if permissions.writes else _denied("none of your roles may write anything")
-        case "lease_keep_alive":  # may_renew has checked each lease
-            return None
+        case "lease_keep_alive":
+            return None  # `Authorizer.mask_forbidden_leases` has checked each lease
         case "lease_revoke":
             if not permissions.writes:
                 return _denied("none of your roles may write anything")
@@ -256,7 +256,7 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
 
 def _check_part(permissions: Permissions, part: TransactionPart) -> Error | None:
     """Check a transaction's reads and writes in one partition."""
-    # A backup blocks all writes.
+    # `everything` blocks all writes to the partition, which only a backup may do.
     if part.everything and (denial := authorize_capability(permissions, "backup")):
         return denial
     for read in part.reads:
@@ -298,7 +298,8 @@ def authorize_capability(permissions: Permissions, capability: Capability) -> Er
     """Check that the user has `capability`."""
     if permissions.may(capability):
         return None
-    # Membership changes and backups request the status first, so they fail on this capability.
+    # Membership changes and backups request the status first. A user that lacks `members` or
+    # `backup` is therefore denied `status`, so the message names all three.
     others = " (members and backup include it)" if capability == "status" else ""
     return _denied(f"none of your roles has the capability {capability}{others}")
 

@@ -6,8 +6,9 @@ time. It is signed with a key that all nodes share. Nodes do not store tokens.
 Many of etcd's clients log in only once, so their tokens are *renewable*: while such a token is in
 use, nodes store a later expiry time for it in the catalog.
 
-A token becomes invalid when the password changes, the user is removed or auth is disabled. Expiry
-is checked against the catalog's log time, so it does not depend on the local clock of a node.
+A token becomes invalid when the password changes, the user is removed, the signing key is replaced
+or auth is disabled. Expiry is checked against the catalog's log time, so it does not depend on the
+local clock of a node.
 """
 
 import hmac

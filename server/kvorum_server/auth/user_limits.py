@@ -7,10 +7,14 @@ from typing import Final, Literal
 ADMIN_RESERVE: Final = 64
 """The extra connections, sessions or watches that administrators get when a limit is reached."""
 ADMIN_SHARE: Final = 16
-"""An administrator that has this many cannot use the reserve, so that it cannot take all of it."""
+"""An administrator that already has this number of connections, sessions or watches cannot use
+ADMIN_RESERVE. One administrator therefore cannot use up the reserve.
+"""
 
 UNPRIVILEGED_CONNECTIONS_MAX: Final = 16
-"""The limit on connections to one node for an authenticated user without any permissions."""
+"""The limit on connections to one node for an authenticated user without any permissions. It is
+lowered to ``user_connections_max`` or a quarter of the node's limit, if either is less.
+"""
 
 
 UNSTORED_SESSION: Final = 1

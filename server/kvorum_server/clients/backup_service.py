@@ -137,7 +137,8 @@ class BackupService:
             encoded,
             rows_max=config.backup_slice_rows,
             bytes_max=config.snapshot_chunk_bytes,
-            # All streams read in the same iteration of the event loop.
+            # All streams read in the same iteration of the event loop, so they share one time
+            # slice.
             new_time_slice=lambda: TimeSlice(view.clock, SLICE_SECONDS / self._streams),
         )
 

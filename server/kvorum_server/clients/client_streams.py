@@ -27,10 +27,12 @@ WIRE_VERSION = 1
 CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
 FRAME_BYTES_MAX = 1024 * 1024
 FRAME_LIST_MAX = 1 << 14
-"""The entries in one list of a frame: batches, the requests of a batch, or watches."""
+"""The maximum length of a list in a frame: of its batches, of the requests in one batch, or of its
+watches.
+"""
 FRAME_REQUESTS_MAX = 1 << 17
-"""The requests in one frame. The client library stays below this, because it starts a new frame at
-1 MiB.
+"""The maximum number of requests in one frame. The client library stays below it, because it starts
+a new frame at 1 MiB.
 """
 
 CONGESTION_DIVISOR = 4

@@ -40,7 +40,7 @@ POLL_SECONDS = 0.05
 WAITING_MAX = 256
 """The maximum number of different passwords that wait for a check. Further logins must retry."""
 PENDING_MAX = 10_000
-"""The same limit for the pairs of a password and a client address."""
+"""The maximum number of pairs of a password and a client address that wait for a check."""
 REMEMBERED_MAX = 10_000
 """The number of results in the cache of password checks."""
 
@@ -120,6 +120,7 @@ class Logins:
             user = parsed.login.user or caller.names.user
             self._audit(user, caller, "refused", str(rejection), action="whoami")
             await context.abort(rejection.status, str(rejection))
+        # Only the rescue user has the method "token", and it is not in the user table.
         roles = [RESCUE_ROLE] if method == "token" else self._access.roles_of(name)
         response = WhoAmIResponse(auth_enabled=enabled, user=name, method=method, roles=roles)
         return response.SerializeToString()
@@ -167,9 +168,9 @@ class Logins:
         """
         access = self._access
         if access.is_enforced and not access.is_confirmed:
-            # After an absence, this node's log time is old, so its tokens may have expired already.
-            # etcd's Go client gives up its watches if a login fails, so it waits longer than a
-            # failover takes.
+            # If this node was isolated, its log time is old, and a token that it issues may have
+            # expired already. Wait until the node has caught up. etcd's Go client gives up its
+            # watches if a login fails, so an etcd login waits longer than a failover takes.
             seconds = 3 * access.fresh_ms / 1000 if is_renewable else CLOCK_WAIT_SECONDS
             await self._confirm(access.next_tick_at - access.fresh_ms, seconds)
             # Without a quorum, status requests and stale reads still need a token. etcd's clients
@@ -255,7 +256,8 @@ class Logins:
         arrived_at = access.next_tick_at
         is_correct = await self._matches(name, user, password, host)
         if not is_correct:
-            # Clients do not retry a wrong password, so rule out that it is only new to this node.
+            # The password may have been set so recently that this node does not know it yet.
+            # Clients do not retry after a wrong password, so wait for current accounts first.
             seconds = 1.5 * access.fresh_ms / 1000 if access.has_leader else 0
             if not await self._confirm(arrived_at, seconds):
                 raise _unconfirmed()

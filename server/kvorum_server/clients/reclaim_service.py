@@ -63,7 +63,9 @@ class ReclaimService:
             work.cancel()
 
     async def reclaim(self, revisions: Mapping[int, int], *, rewrites: bool = True) -> str:
-        """Wait for the end of a ``ReclaimRequested``. Return an error message, or "" on success."""
+        """Wait until this node has deleted its compacted history. Return an error message, or "" on
+        success. ``ReclaimRequested`` describes the arguments.
+        """
         result: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._node.reclaim(dict(revisions), result.set_result, rewrites=rewrites)
         return await asyncio.shield(result)

@@ -146,7 +146,8 @@ class RelayService:
         if is_foreign or has_wrong_certificate:
             reason = "the relaying node is not a member of this node's cluster"
             await context.abort(Status.FAILED_PRECONDITION, reason)
-        # Without TLS any client can claim to be a node, so it cannot vouch for a certificate.
+        # Without TLS any client can claim to be a node. The user and the serial number in `call`
+        # are therefore trusted only if the sender has a member's certificate.
         caller = RemoteCaller(
             shorten(call.origin),
             is_encrypted=is_certified and call.encrypted,
@@ -165,15 +166,17 @@ class RelayService:
         if error := self._guard.authorize(method, caller):
             await context.abort(status_of(error), error.message)
         await context.write(ACCEPTED)
-        # A stream that a client opens on this node rechecks its caller itself, and is faster
-        # without the wrapper.
+        # `_Relayed` rechecks the caller's access. A stream from a directly connected client does
+        # that itself, and is faster without the wrapper.
         if caller.via or method not in STREAM_METHODS:
             context = _Relayed(context, method, caller, self._guard, self._tls_policy.is_revoked)
         await self.handlers[method](context)
 
     @contextlib.asynccontextmanager
     async def _file(self, context: ServicerContext) -> AsyncIterator[None]:
-        """Count a connection between nodes, which the listener's quota for clients omits."""
+        """Count the file descriptor of a relay's connection between two nodes, which the limit on
+        client connections does not cover. Abort the call if there are too many.
+        """
         if self._files >= self._files_max:
             self._rejections.add(Limit.OPEN_FILES)
             await context.abort(

@@ -222,6 +222,8 @@ class RequestStreams:
         replies = self._streams.replies
         # Unsent watch events reduce the memory that remains for HTTP/2 replies.
         replies.set_frame_bytes(waiting + watch_bytes)
+        # HTTP/2 replies count only up to their own limit, which is at most half of
+        # `replies_bytes_max`. They alone therefore never overload the node.
         waiting += min(replies.unsent_bytes, replies.limit)
         self._has_many_replies = waiting > self._streams.config.replies_bytes_max
 

@@ -32,7 +32,7 @@ def view_of(manager: ReplicaManager) -> ZoneView | None:
         is_leaving = bool(member.leaving_since) or member.draining or is_stopping
         address, port = split_address(member.address)
         is_healthy = member.identity in connected and not is_leaving
-        weight = member.weight or 1
+        weight = member.weight or 1  # 0 means the default
         nodes.append(KnownNode(member.name, address, port, weight, is_healthy))
     leader = manager.directory.leader_of(FIRST_PARTITION)
     return ZoneView(tuple(nodes), manager.directory.name_of(leader))

@@ -85,4 +85,4 @@ def network_of(source: str) -> str:
         return source.rpartition(".")[0]
     address = IPv6Address(source.partition("%")[0])
     mapped = address.ipv4_mapped
-    return network_of(str(mapped)) if mapped else address.exploded[:17]
+    return network_of(str(mapped)) if mapped else address.exploded[:17]  # the first 56 bits

@@ -169,8 +169,9 @@ async def belongs_to_cluster(address: str, dialler: NodeDialler) -> bool:
                 await stream.close()
         return bool(StatusResponse.FromString(answer or b"").cluster_id)
     except StreamBroken as broken:
-        # Only a cluster that has removed a node of this name denies it the status. The node must
-        # wait to be added again instead of bootstrapping another cluster.
+        # The status is denied to a node's certificate only if the cluster has removed a node of
+        # that name. This node must then wait to be added again instead of bootstrapping another
+        # cluster.
         return broken.status == "PERMISSION_DENIED"
     except (TimeoutError, DecodeError):
         return False

@@ -238,8 +238,9 @@ def _interruption(name: str, backend: Backend, error: Error | None) -> Failure:
 
 def _for_method(name: str, failure: Failure) -> Failure:
     """Return `failure`, but report bad credentials on a request stream as UNAVAILABLE."""
-    # etcd never ends a stream whose token is revoked, so its Go client gives up its watches on any
-    # status but UNAVAILABLE. The client logs in again when it resumes.
+    # etcd never ends a stream whose token is revoked, so its Go client does not expect such an
+    # error. That client gives up its watches on any status but UNAVAILABLE. After UNAVAILABLE, it
+    # logs in again and resumes them.
     if failure in (INVALID_TOKEN, USER_EMPTY) and streaming_of(name)[0]:
         return STREAM_NEEDS_LOGIN
     return failure

@@ -266,6 +266,7 @@ class AuthService:
     async def _get_role(
         self, context: Context, request: etcd.AuthRoleGetRequest
     ) -> etcd.AuthRoleGetResponse:
+        # Users may see their own roles without the capability "users".
         own_roles = self._manager.access.roles_of(_user_name(context) or "")
         role = next((role for role in own_roles if role.name == request.role), None)
         if role is None:
@@ -351,7 +352,8 @@ class AuthService:
             catalog = manager.directory.catalog
             if catalog is None or catalog.accounts.version == version:
                 return False
-            # The version may have been raised by an earlier change.
+            # The new version may stem from an earlier change instead of `command`, so also wait
+            # until the whole local log is applied.
             log = manager.replicas[CATALOG_GROUP].consensus.status()
             return log.applied >= log.last_index
 

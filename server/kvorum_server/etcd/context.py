@@ -22,7 +22,9 @@ M = TypeVar("M", bound=Message)
 TIMEOUT_SECONDS_MAX = 7.0
 """Like etcd, fail a request after this long, so that the client can try another node."""
 LONG_TIMEOUT_SECONDS = 60.0
-"""The limit if another node would not help: during a large delete, or after a txn was applied."""
+"""The timeout if a retry on another node would not help: during a large delete, and for the reads
+that complete the response of an applied txn.
+"""
 
 
 def minor_version(version: str) -> str:
@@ -82,7 +84,11 @@ class Context:
 
     @property
     def client(self) -> NodeClient:
-        """The user's client, for administration. A method that ``is_stepped`` must not use it."""
+        """The user's client, for administration.
+
+        A method that ``is_stepped`` must not use it. Such a method runs outside
+        ``Backend.embedded``, which keeps the client open and sets the origin of its requests.
+        """
         return self.backend.client()
 
     def after_write(self) -> "Context":
@@ -109,8 +115,8 @@ class Context:
         """Run `query` in `group`, by default the partition of etcd's keys."""
         group = self.keyspace.group if group is None else group
         result = await self.backend.query(group, query, self.timeout(), LONG_TIMEOUT_SECONDS)
-        # `any_replica` is set if the local follower has served the query, in which case there is no
-        # new response from the leader.
+        # `LocalRequests` leaves `any_replica` set if the local follower has served the query. In
+        # that case there is no new response from the leader.
         if not query.any_replica:
             await self._observe_leader()
         return result
@@ -165,8 +171,8 @@ class EtcdMethod:
     """One method of etcd's API. ``serve`` reads the requests of a call and sends its responses.
 
     A call that ``is_endless`` may wait indefinitely. It ends when the node stops or the caller's
-    credentials become invalid. A gRPC call that ``is_stepped`` runs in a ``Stepper`` instead of a
-    task.
+    credentials become invalid. A gRPC call that ``is_stepped`` runs in a ``Stepper``
+    (``transport/http2/stepper.py``), which is faster than a task.
     """
 
     serve: Callable[[Context], Awaitable[None]]

@@ -55,6 +55,7 @@ def permission_of(grant: wire.Grant, keyspace: Keyspace) -> etcd.Permission | No
     key = keyspace.visible_key(start)
     return etcd.Permission(
         permType=kind,
+        # Undo `stored_range`, which moves the start of a range past the reserved keys.
         key=SMALLEST_KEY if key == FIRST_KEY else key,
         range_end=TO_THE_END if is_open else keyspace.visible_key(end),
     )

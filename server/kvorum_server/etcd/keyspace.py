@@ -48,7 +48,7 @@ class Keyspace:
         self.group = partition_of(self.prefix, bootstrap.partitions) + 1  # group 0 is the catalog
         self.cluster_id = int.from_bytes(bootstrap.cluster_id[:8], "big")
         self._term = 1
-        self._revision = 1
+        self._revision = 1  # as in etcd, the revision of an empty store
         self._knows_leader_revision = False
         self.compacted_revision = 0
         """The highest revision at which this node has acknowledged a compaction to a client."""
@@ -150,8 +150,8 @@ class Keyspace:
 
     @property
     def may_be_rolled_back(self) -> bool:
-        """Whether this node follows a leader but has not learned its position since it started.
-        :attr:`revision` may then be lower than one that the node reported before.
+        """Whether this node is a follower that has not learned the leader's revision since the node
+        started. :attr:`revision` may then be lower than one that it reported before the restart.
         """
         replica = self._manager.replicas.get(self.group)
         if replica is None or replica.is_leader or self._knows_leader_revision:

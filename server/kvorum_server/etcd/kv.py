@@ -53,7 +53,9 @@ class KvService:
     async def delete_range(
         self, context: Context, request: etcd.DeleteRangeRequest
     ) -> etcd.DeleteRangeResponse:
-        """Delete a key range in one revision, or in several if it is too large for that."""
+        """Delete a key range in one revision, or in several if it is too large for that. From
+        the feature level SWEEP_LEVEL on, larger ranges fit into one revision.
+        """
         if request.range_end and context.keyspace.level >= SWEEP_LEVEL:
             txn = etcd.TxnRequest(success=[etcd.RequestOp(request_delete_range=request)])
             with contextlib.suppress(RangeTooLarge):  # then delete it in steps, below
@@ -163,7 +165,8 @@ class KvService:
             if is_read_only:
                 raise
             if isinstance(error, EtcdError):
-                # A timeout would hide the cause, and a retry would not return the lost values.
+                # Do not raise UnknownOutcome here. etcd's API reports it as a timeout, which would
+                # hide the cause, and a retry could not return the lost values anyway.
                 reason = error.failure.message.removeprefix("kvorum: ")
                 failure = kvorum_failure(
                     error.failure.status, f"the write was applied, but {reason}"
@@ -228,7 +231,8 @@ async def _authorize_past_reads(context: Context, operations: list[etcd.RequestO
 def _delete_id(context: Context, key: bytes, end: bytes) -> int:
     """Return the id that links the steps of a range delete in the history, or 0 for none.
 
-    Only concurrent deletes of the same range can share an id, and those form one change.
+    The id is a hash of the range and the current revision. Two deletes therefore share it only if
+    they are concurrent and have the same range. The history then lists them as one change.
     """
     if not end or context.keyspace.level < RANGE_DELETE_IDS_LEVEL:
         return 0

@@ -20,6 +20,7 @@ from kvorum_server.gateway.statuses import LEASE_TTL_TOO_LARGE, TIMED_OUT
 TTL_SECONDS_MIN = 2
 """The minimum TTL of a lease. As in etcd, a shorter requested TTL is rounded up to this value."""
 UNKNOWN_TTL = -1
+"""The TTL that etcd reports for a lease that has ended or never existed."""
 POLL_SECONDS = 0.02
 """How often a revoke call checks whether the remaining keys of a large lease have been deleted."""
 
@@ -50,7 +51,8 @@ class LeaseService:
         sent_at = loop.time()
         result = (await context.command(command)).lease_grant
         if loop.time() - sent_at > ttl / 3:
-            # etcd's clients count the TTL from the response, but it runs from the grant's entry.
+            # The TTL runs from the grant's log entry, but etcd's clients count it from the
+            # response. After a slow grant they would renew too late, so renew the lease now.
             renewal = batch_of(lease_keep_alive={"leases": [result.lease]})
             with contextlib.suppress(KvorumError):  # the grant has succeeded
                 await context.command(renewal, is_idempotent=True)

@@ -33,8 +33,9 @@ class MemoryReservation:
     and :meth:`close` before sending it.
 
     A multi-page response needs one of the node's MEDIUM_READS_MAX slots. A large one also needs the
-    node's lock and space in the client's send buffer. Without that space, :meth:`grow` raises
-    ``_MustRestart`` if `can_restart`. Otherwise it waits, and raises Busy on timeout.
+    lock ``RangeReader.large_read`` and space in the client's send buffer. Without that space,
+    :meth:`grow` raises ``_MustRestart`` if `can_restart`. Otherwise it waits, and raises Busy on
+    timeout.
     """
 
     def __init__(self, reader: "RangeReader", context: Context, *, can_restart: bool) -> None:
@@ -78,7 +79,8 @@ class MemoryReservation:
         response size, shorten `selection` or raise EtcdError.
         """
         free_bytes = self._reader.response_bytes_max - self.finished_bytes
-        # Each later range needs space for its first key.
+        # Each later range needs space for its first key. Reserve at most half of the free space for
+        # those keys.
         later_bytes = min(self.later_ranges * self._reader.value_bytes_max, free_bytes // 2)
         selection.shorten(free_bytes - later_bytes)
         size_bytes = self.finished_bytes + selection.size_bytes
@@ -196,7 +198,7 @@ class RangeReader:
         except Compacted:
             if span.revision:
                 raise
-            return None  # the client requested the current revision, which always exists
+            return None  # the client wants the current revision, so start again at a newer one
         selection.finish()
         return response
 
@@ -261,8 +263,9 @@ async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query)
             await context.backend.commits.apply(keyspace.group)
         local = keyspace.local_revision
         reported = max(reported, local)
-        # A follower applies entries late, so a revision that it lacks may exist. If there is a
-        # leader, the linearizable read below decides that.
+        # A follower applies entries late, so a revision that it lacks may exist at the leader.
+        # Report a future revision here only if there is no leader. Otherwise the linearizable read
+        # below checks the revision.
         if local == reported < request.revision and not keyspace.has_leader:
             raise EtcdError(FUTURE_REVISION)
         # Read from any replica if the local one is up to date or there is none. Otherwise fall back
@@ -324,7 +327,9 @@ def _range_query(span: Span, selection: RangeSelection | None) -> wire.Query:
 async def _read_past_page(
     context: Context, span: Span, selection: RangeSelection | None
 ) -> wire.RangeResult:
-    """Read the first page of `span` at its revision, from the local replica if it has that."""
+    """Read the first page of `span` at its revision. Any replica may serve the read, unless the
+    local replica has not reached that revision.
+    """
     query = _range_query(span, selection)
     query.range.includes_compacted = True  # the revision was readable when the request started
     is_local_replica_behind = 0 < context.keyspace.local_revision < span.revision

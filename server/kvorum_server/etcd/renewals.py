@@ -8,7 +8,9 @@ from kvorum_server.gateway.user_clients import key_of
 from kvorum_server.transport.http2.stepper import Pending
 
 COLLECT_SECONDS_MAX = 0.01
-"""How long renewals wait for the user's previous command, to share the next one."""
+"""How long a command waits for the user's previous command to finish. Renewals that arrive during
+this wait join the command.
+"""
 
 SPLIT_SECONDS = 0.25
 """How long a combined command may wait behind a large delete before each stream sends its own."""

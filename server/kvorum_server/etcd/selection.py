@@ -19,6 +19,7 @@ SORT_FIELDS: Final[dict[int, str]] = {
 """The field to sort by for each ``sort_target``. Results are already in key order."""
 
 PAGE_LIMIT_MAX: Final = (1 << 32) - 1
+"""The largest value of the 32-bit field ``wire.Range.limit``. etcd's limit has 64 bits."""
 ITEM_OVERHEAD_BYTES: Final = 64
 """The approximate memory of an item besides its key and value."""
 

@@ -174,7 +174,8 @@ class WaitQueues:
                 with contextlib.suppress(PermissionDenied, Unauthenticated):
                     await self._leave(context, joined)
                     return
-            # The user can no longer delete the key, which would block the queue for a whole TTL.
+            # The user can no longer delete the key, which would block the queue until its lease
+            # ends. Delete it as the rescue user, which has all permissions.
             backend = context.backend.as_user(RESCUE)
             rescue = Context(context.exchange, backend, context.keyspace, has_deadline=False)
             await self._leave(rescue, joined)

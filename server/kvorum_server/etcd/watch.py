@@ -37,7 +37,7 @@ paused when its client reads too slowly.
 """
 BUSY_RETRY_SECONDS: Final = 0.05
 COMPACTED_DELAY_SECONDS: Final = 1.0
-"""The delay of a "compacted" error after which an immediate retry would fail in the same way."""
+"""How long a "compacted" error is delayed if an immediate retry would fail in the same way."""
 
 Request: TypeAlias = etcd.WatchRequest | KvorumError
 """A queued request, or the error with which it will be rejected."""
@@ -135,7 +135,8 @@ class WatchStream:
         message = await self._context.exchange.read()
         if message is None:
             return None
-        # Only overlong keys make a request this large, and the queue must not hold them.
+        # A request has at most two keys and a few small fields, so only overlong keys make it this
+        # large. Queue just the error, to save memory.
         if len(message) > 2 * self._config.key_bytes_max + 1024:
             return self._long_key()
         return parse(etcd.WatchRequest, message)
@@ -200,7 +201,7 @@ class WatchStream:
         key = request.key or RESERVED  # the smallest key, a single zero byte
         range_end = request.range_end
         if request.start_revision < 0:
-            raise EtcdError(COMPACTED)
+            raise EtcdError(COMPACTED)  # as in etcd
         if range_end not in (b"", TO_THE_END) and range_end <= key:
             raise EtcdError(EMPTY_RANGE)
         start, end = self._context.keyspace.stored_range(key, range_end)
@@ -317,8 +318,9 @@ class WatchStream:
         elif (
             isinstance(error, Compacted) and error.oldest_revision > self._context.keyspace.revision
         ):
-            # Release 0.2.0 has deleted the events of the current revision. Some clients read again
-            # and watch from that same revision, which would be a busy loop until the next write.
+            # Even the events of the current revision are gone, which happens after a compaction by
+            # release 0.2.0. Some clients read again and watch from that same revision. Without the
+            # delay, they would do so in a busy loop until the next write.
             loop = asyncio.get_running_loop()
             loop.call_later(COMPACTED_DELAY_SECONDS, self._cancel, watcher, error)
         else:
@@ -372,6 +374,7 @@ def _reason_of(error: KvorumError) -> str:
     """Return the ``cancel_reason`` of a watch that has failed with `error`."""
     failure = failure_of(error)
     if failure == PERMISSION_DENIED:
+        # etcd sends this reason in the format in which Go prints a gRPC error.
         return f"rpc error: code = PermissionDenied desc = {failure.message}"
     if isinstance(error, EtcdError):
         return failure.message

@@ -120,9 +120,11 @@ class Watcher:
         """The encoded size of ``_batches``, in bytes."""
         self._is_attached = False
         self._is_admitted = False
-        """Whether events may be sent without checking the send buffer. Once a response above
-        ``SMALL_REPLY_BYTES`` has passed that check, the following responses skip it until the next
-        call of :meth:`_advanced`.
+        """Whether events may be sent without checking the send buffer.
+
+        Once a response above ``SMALL_REPLY_BYTES`` has passed that check, the following responses
+        skip it until the next call of :meth:`_advanced`. Otherwise the watch would pause after one
+        large response, and discard the other events that the node has already read.
         """
         self._resumed_revision = 0
         """The current revision when this watch last started or resumed."""
@@ -205,7 +207,8 @@ class Watcher:
         self._responder.reported(self)
         is_catching_up = was_admitted and self._position.revision <= self._keyspace.revision
         if is_catching_up and not self._batches and not self._responder.can_send(0):
-            # Otherwise the node would read more events from the history only to discard them.
+            # The send buffer is full. Pause now, or the node would read more events from the
+            # history only to discard them.
             self._pause(JOINED_BYTES_MAX)
 
     # --- Responses ---
@@ -270,7 +273,8 @@ class Watcher:
         if not self._may_fragment or sum(map(len, encoded)) <= self._buffers.fragment_bytes:
             self._send(revision, b"".join(encoded))
             return
-        # etcd's client discards the fragments of a response if another response interrupts them.
+        # Send all fragments without waiting, because etcd's client discards them if another
+        # response comes in between.
         fragments = list(_fragments(batches, self._buffers.fragment_bytes))
         for fragment in fragments[:-1]:
             self._send(revision, MORE_FRAGMENTS + fragment)

@@ -62,7 +62,8 @@ def count_operations(
     lists of the txns nested in it. `used` is that sum for the enclosing txns.
     """
     if depth > TXN_DEPTH_MAX:
-        # The leader could not parse a much deeper command, nor the others in the same frame.
+        # Protobuf limits the nesting of messages. The leader could not parse a much deeper command,
+        # and the other commands in the same frame would fail with it.
         reason = f"txns are nested more than {TXN_DEPTH_MAX} levels deep; use fewer levels"
         raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
     lengths = len(request.compare), len(request.success), len(request.failure)

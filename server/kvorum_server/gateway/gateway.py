@@ -154,7 +154,8 @@ class Gateway:
             LocalRequests, self._node.manager, self._node.sessions, self._own_caller
         )
         client = NodeClient(self._address, dial, identity, self._randomness, open_local)
-        # The leader applies the exact limit, so that the result is the same at every node.
+        # Set the client's limit above any request that `parse` accepts. The leader then applies the
+        # exact limit, so that the result is the same at every node.
         limit = self._node.config.request_bytes_max + 2 * REQUEST_MARGIN_BYTES
         client.caller.dispatcher.allow_request_bytes(limit)
         return client
@@ -178,8 +179,8 @@ class Gateway:
 
     def backend(self, caller: RemoteCaller) -> Backend:
         """Return the backend for the calls of an authorized client."""
-        # A command's origin is stored in the log, so it is omitted if this node has neither an
-        # audit log nor TLS.
+        # Only audit logs use the origin, but it takes space in every log entry. It is therefore
+        # omitted if this node has neither an audit log nor TLS.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
         origin = self._origin(caller) if may_be_audited else ""
         return Backend(self._shared, caller, self._guard.identity(caller), origin)

@@ -28,7 +28,7 @@ partition without a leader does not delay other scans.
 class StreamLimit:
     """Limits the concurrent streaming calls per node, per user and per connection.
 
-    Each limit is an (option name, value) pair. A value of 0 means no limit.
+    Each limit is an (option name, value) pair. For `user` and `connection`, 0 means no limit.
     """
 
     def __init__(
@@ -126,7 +126,9 @@ class Limits:
         """
         if self._calls.take(connection, 1, size_bytes, urgent=urgent):
             return
-        # A call may wait only if it is its size, not the number of calls, that exceeds the limit.
+        # A call waits only if large calls have used up the capacity. If the calls also reach half
+        # of the limit on their number, it is rejected immediately. Waiting calls hold their
+        # requests in memory, so their total size is limited too.
         has_few_calls = 2 * (self._calls.requests + self._waiting_calls) < self._calls_max
         fits = self._waiting_bytes + size_bytes <= REQUEST_BYTES_MAX
         if not (has_few_calls and fits and await self._wait(connection, size_bytes, timeout)):

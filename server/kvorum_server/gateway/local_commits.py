@@ -33,7 +33,7 @@ class LocalCommits:
     async def report(self, group: int, term: int, commit: int) -> None:
         """Report the `commit` index of a response, and wait until the replica has that entry."""
         replica = self._replicas.get(group)
-        if replica is None or not commit:  # 0.4 and older report none
+        if replica is None or not commit:  # releases up to 0.4 report no commit index
             return
         if commit > self._reported.get(group, (0, 0))[0]:
             self._reported[group] = (commit, term)

@@ -32,9 +32,11 @@ ERROR_TAG: Final = Result.ERROR_FIELD_NUMBER << 3 | 2
 STALE: Final = Query.STALE
 
 SWEEP_SECONDS: Final = 0.25
-"""How often the pending requests are checked for being overdue."""
+"""How often to check for overdue requests. This is unrelated to the sweep of a large delete."""
 WAIT_SECONDS_MAX: Final = 1.0
-"""How long a request waits for this node's replica, which may have been deposed, before a retry."""
+"""How long a request waits for this node's replica before the library retries it. The replica may
+be a leader that does not know yet that it was deposed.
+"""
 
 
 class LocalBatch:
@@ -204,7 +206,9 @@ class LocalRequests:
                 call.sent_at = now
 
     def _sweep(self) -> None:
-        self._flush()  # first, so that no request is sent here after the library has taken it over
+        # Flush first. Otherwise a request could be passed to the library below, and later also be
+        # sent to the local replica from its batch.
+        self._flush()
         now = self._loop.time()
         overdue = [key for key, call in self.pending.items() if self._is_overdue(call, now)]
         self._stop_scans(overdue, now)

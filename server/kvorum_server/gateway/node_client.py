@@ -59,8 +59,9 @@ class ForwardingCaller(Caller):
         if idempotent:
             call.encode_alone(repeatable=True)
         if any(submission.HasField("decide") for submission in batch.submissions):
-            # Skip the local replica. If it rejected the `decide`, the command would be retried, and
-            # the retry would report an abort instead of the cause.
+            # Skip the local replica. If it rejected the `decide`, the library would send the
+            # command again. The rejection has aborted the transaction, so that retry would report
+            # only the abort and not its cause.
             self.submit(call)
         else:
             self.local.command(call, loop.time())

@@ -183,7 +183,8 @@ class WatchRelay:
         self._pump = caller.connections.watch_pump()
         dispatcher = caller.dispatcher
         if dispatcher.table is None and not dispatcher.contact.has_work():
-            # A client whose requests were all served locally does not know the other nodes yet.
+            # A client whose requests were all served locally does not know the other nodes yet. An
+            # empty query makes it connect and receive the partition table.
             caller.query_and_forget(dispatcher.contact, Query(), DONE)
         self._registry = caller.connections.watches
         self._reader = self._registry.begin([create], self._pump.loop.time())
@@ -343,7 +344,8 @@ class Subscription:
         `silence_seconds_max` plus a grace period.
         """
         for position, relay in self._relays.items():
-            # The library probes an idle node, and then waits as long again for the response.
+            # The library probes a node after QUIET_SECONDS of silence, and then waits another
+            # QUIET_SECONDS for the response.
             if relay.silent_seconds() > silence_seconds_max + 2 * QUIET_SECONDS:
                 raise TooStale(
                     f"this node cannot reach a current replica of partition {position.group}; "

@@ -62,8 +62,9 @@ class UserClients:
             self._start_timer()
         self._clients.move_to_end(key)
         self._used.add(key)
-        # After a password change the client reconnects with the new version and keeps its sessions.
-        # A replaced client could not close them, because its token is invalid.
+        # After a password change, keep the client, which then reconnects with the new password
+        # version. Replacing it would leak its sessions: the old client could not close them,
+        # because its token is invalid.
         client.user = identity
         return client
 

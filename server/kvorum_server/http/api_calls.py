@@ -47,7 +47,8 @@ class SharedBuffers:
         """Record a call's new buffer size. Above the limit, abort the calls that have held memory
         for too long, and then `call` if that frees too little.
         """
-        # The budget can only release a call entirely, so a smaller buffer is added again.
+        # The budget cannot shrink a call's size. Release the whole old size, and add the new size
+        # below.
         if new_bytes < old_bytes:
             self.budget.release(call, old_bytes)
             old_bytes = 0

@@ -13,7 +13,9 @@ from kvorum_server.http.api_calls import PART_BYTES
 from kvorum_server.transport.http2.messages import WINDOW_BITS, Inflater
 
 UNSUPPORTED_ENCODINGS = ("br", "zstd", "compress")
-"""Other unknown values are ignored, because some clients send their character set there."""
+"""The values of Content-Encoding that are rejected. Unknown values are ignored, because some
+clients send their character set in that header.
+"""
 
 
 class InvalidBody(Exception):

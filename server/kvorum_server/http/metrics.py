@@ -37,7 +37,7 @@ CODE_NAMES = {status: status.name.title().replace("_", "") for status in Status}
     Status.OK: "OK",
     Status.CANCELLED: "Canceled",
 }
-"""The names of the status codes in Go."""
+"""The names of the status codes as Go spells them, which etcd uses in the label ``grpc_code``."""
 
 
 class Metrics(Collector):

@@ -29,7 +29,7 @@ function folderTable({ folders, count }) {
   return table(["folder", ">changed"], rows, "folders");
 }
 
-/** Return the list of all keys of a series, whose writes only their author and their times link. */
+/** Return all keys of a series: separate writes that are grouped only by author, time and folder. */
 function seriesKeys({ keys_base64: keys }) {
   if (!keys) return [];
   return [

@@ -84,7 +84,9 @@ class Ranges:
             base = proxy_prefix(call.request.headers.get("X-Forwarded-Prefix", ""))
             document["next"] = f"{base}/v1/kv?{urlencode(query, safe='/')}{flag}"
         body = json_line(document)
-        del scan, items, document  # only the body counts against the memory limit
+        # Free the items before waiting for the client, because the memory limit counts only the
+        # body.
+        del scan, items, document
         return await call.exchange.respond(body, headers)
 
     async def watch(self, call: RestCall) -> web.StreamResponse:
