@@ -82,10 +82,11 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
         get_logger().warning("limit changed", node=config.name, reason=note)
     if reason := FileBudget.of(config).warning(config.client_calls_max):
         get_logger().warning("low open file limit", node=config.name, reason=reason)
-    # A completed fsync must acquire the GIL from the busy event loop. That takes 6 ms with Python's
-    # default interval of 5 ms.
+    # After an fsync, its thread must acquire the GIL from the busy event loop. With Python's
+    # default switch interval of 5 ms, that takes 6 ms.
     sys.setswitchinterval(config.switch_interval_us / 1_000_000)
-    # With the default of 700, the collector would examine every request in flight.
+    # With the default threshold of 700 allocations, the garbage collector would examine every
+    # request in flight.
     gc.set_threshold(20_000)
     try:
         return _run(Node(config).run())

@@ -131,6 +131,7 @@ def _size_problem(config: Config, limits: Mapping[str, int], request_bytes: int)
             f"scan_page_bytes_max plus {ITEM_BYTES} times scan_page_keys_max would be {page}, but "
             f"a response holds {CLIENT_MESSAGE_BYTES} bytes; use a lower value"
         )
+    # The session results of one entry form one row, which must fit in a snapshot message.
     row = raised.session_bytes_max + 2 * max(raised.scan_page_bytes_max, request_bytes)
     if row > PEER_MESSAGE_BYTES and changed & {"scan_page_bytes_max", "session_bytes_max"}:
         return (
@@ -160,7 +161,7 @@ def decode_limits(space: int, row: bytes | None) -> StoredLimits:
 
 
 def with_stored(config: Config, stored: StoredLimits) -> Config:
-    """Return `config` with the limits in `stored`."""
+    """Return `config` with the limits in `stored`, which is empty if none was ever raised."""
     return with_raised(config, dict(zip(CLUSTER_SETTINGS, stored.values, strict=False)))
 
 

@@ -565,8 +565,8 @@ class Config:
 
     @property
     def client_calls_max(self) -> int:
-        """``client_connections_max``, with the default for calls, which use memory but no file
-        descriptors of their own.
+        """The value of ``client_connections_max`` for gRPC and HTTP calls. Calls use no file
+        descriptors of their own, so their default does not depend on the limit on open files.
         """
         return self.client_connections_max or 2048
 
@@ -597,8 +597,10 @@ class Config:
 
     @property
     def normal_staleness_ms(self) -> int:
-        """A bound that the provable staleness of a healthy follower stays below. The proof takes
-        three heartbeats, and an idle leader sends them at half the rate.
+        """A bound that the provable staleness of a healthy follower stays below.
+
+        The proof takes three heartbeats. An idle leader sends them at half the rate, so the proof
+        can take six intervals. The other two are a margin.
         """
         return 8 * self.heartbeat_ticks * self.tick_ms
 

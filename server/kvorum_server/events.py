@@ -259,7 +259,7 @@ class ReclaimRequested:
 
     number: int
     revisions: dict[GroupId, int]
-    """The compaction that each replica must apply first."""
+    """For each group, the revision up to which its replica must be compacted first."""
     rewrites: bool = True
     """Whether to return the space to the file system too."""
 
@@ -324,6 +324,9 @@ class Write:
 class Reply:
     """The results for one connection from one group: ``results[i]`` is the encoded ``Result`` of
     the request ``ids[i]``.
+
+    ``term``, ``log_time``, ``revision`` and ``commit`` are the replica's values when the last
+    result was added.
     """
 
     connection: int
@@ -401,7 +404,7 @@ class Served:
     durable_at: float
     """When the writes became durable on the leader."""
     agreed_at: float
-    """When the writes were committed, or the replica was known to be current for the reads."""
+    """When the writes were committed, or when the reads were allowed to run."""
     example: Submission | Query
     """The first of the requests, whose key appears in the slow request log."""
     count: int

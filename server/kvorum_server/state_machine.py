@@ -109,7 +109,9 @@ class DeferredRequest:
     conclude: Callable[[Result], Submission | None]
     """Receives the response. Returns a command for the leader's own log, or None to retry later."""
     is_urgent: bool = True
-    """Whether a client waits for that command, so that it must not wait to share an entry."""
+    """Whether a client waits for the command that ``conclude`` returns. The command is then
+    appended immediately instead of at the next tick.
+    """
 
 
 class RunningScan(Protocol):
@@ -214,7 +216,8 @@ class StateMachine(Protocol):
         """Run `query`. The rows of all applied entries must have been written to the engine.
 
         `log_time` must not precede the last applied entry. `last_index` is the end of this
-        replica's log.
+        replica's log. Only a ``reserve`` query uses it, to wait for the entries that are not
+        applied yet.
         """
         ...
 

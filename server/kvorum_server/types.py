@@ -109,7 +109,9 @@ class Configuration:
     next_replica: ReplicaId
     """The id for the next replica that is added."""
     version: int = 0
-    """The version of the placement for which this was made. A leader ignores older placements."""
+    """The version of the placement that this configuration was made for. A leader ignores older
+    placements.
+    """
     write_quorum: int = 0
     """Voters needed to commit a write (see ``consensus/quorum.py``); 0 = a majority."""
     _identities: dict[ReplicaId, NodeId] = field(init=False, repr=False, compare=False)
@@ -372,8 +374,9 @@ NO_ROUND = ReadRound()
 class HeartbeatRequest:
     """A heartbeat from the leader of ``term``.
 
-    ``echo`` is the ``sent_at`` of an earlier response. It proves that this heartbeat is newer,
-    which bounds the follower's staleness. Release 0.1 sends 0 as ``log_time``.
+    ``echo`` is the ``sent_at`` of an earlier HeartbeatResponse, or 0. It proves that the heartbeat
+    was sent after that response, which bounds the follower's staleness. Release 0.1 sends 0 as
+    ``log_time``.
     """
 
     term: Final[int]
@@ -653,8 +656,8 @@ class OperatorLog(Protocol):
 class LogRead:
     """A request for the compacted entries from `first` to at most `last`.
 
-    Once ``is_complete``, ``entries`` has those that one segment holds, or none if they are
-    unavailable.
+    Once ``is_complete``, ``entries`` has as many of them as one segment of the write-ahead log
+    holds. It is empty if they are unavailable.
     """
 
     def __init__(self, group: GroupId, replica: ReplicaId, first: int, last: int) -> None:

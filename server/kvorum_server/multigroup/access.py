@@ -63,6 +63,7 @@ RESCUE_ROLE = Role(
     capabilities=CAPABILITIES,
 )
 UNLIMITED = Permissions.of([RESCUE_ROLE])
+"""All permissions. They apply while auth is disabled, and to the user ``RESCUE_NUMBER``."""
 
 
 class Access:
@@ -153,6 +154,7 @@ class Access:
     @property
     def is_becoming_stale(self) -> bool:
         """Whether the accounts are needed, and have been unconfirmed for longer than a failover."""
+        # A quarter of the limit is at least 2.5 maximum election timeouts.
         is_late = self._fresh_at is None or self._now - self._fresh_at > self._stale_ms_max // 4
         return is_late and self.is_enforced
 
@@ -383,8 +385,8 @@ class Access:
             partial(self.auditor.denied, request.connection, identity),
             self.config,
             password_owner=user.name if user is not None and user.HasField("password") else "",
-            # Whether a denial is final. It always is on a leader, where the retry of a denied
-            # command could otherwise be applied after later commands of its batch.
+            # Whether a denial is final. A leader's denial always is: if the client retried a denied
+            # command, that command could be applied after later commands of its batch.
             is_current=replica.is_leader or self.is_confirmed,
         )
 

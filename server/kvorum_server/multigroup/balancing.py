@@ -93,7 +93,7 @@ class Balancing:
             self._targets = target_nodes(
                 roster, nodes, partitions=bootstrap.partitions, replicas=replicas
             )
-        # A departing member is still on the ring only if too few other nodes can take over.
+        # `ring_nodes` includes a leaving or draining member only if too few other nodes remain.
         names = [
             member.name
             for member in (roster.members[node.identity] for node in nodes)
@@ -134,8 +134,8 @@ class Balancing:
 
         A healthy node is connected, passes ``Fitness.may_lead``, has caught up, has free space, and
         is neither draining nor leaving. The wait keeps a flapping node from taking over each time
-        it returns, and it doubles after each failed transfer. A node transfers one group at a time,
-        because a group rejects commands during its transfer.
+        it returns. The wait doubles after each failed transfer, up to ``DOUBLINGS_MAX`` times. A
+        node transfers one group at a time, because a group rejects commands during its transfer.
         """
         if not self._is_healthy(successor, replica, catalog):
             self._healthy_since.pop(replica.group, None)

@@ -21,7 +21,9 @@ FULL_DISK_MS = 1000
 """Interval between checkpoints while the disk is full."""
 
 PAUSED_MS = 5000
-"""The same interval while a full disk has paused deletes until their history is removed."""
+"""The same interval while deletes are paused (see ``kv/commands/space_admission.py``). It is longer
+because a flush during a pause would write copies of deleted values to the full disk.
+"""
 
 Action = Callable[[Outbox], None]
 """A callback for the completion of a flush."""
@@ -73,8 +75,8 @@ class Checkpoints:
     def check_logs(self, *, disk_full: bool, deletes_are_paused: bool) -> None:
         """Request a checkpoint if any log needs to be compacted. Called once per tick."""
         self._is_disk_full = disk_full
-        # On a full disk, deletes run in steps. A pause ends when the history of the last step is
-        # removed, so a flush at that moment contains no copies of deleted values.
+        # On a full disk, deletes run in steps. They copy values into the history, and then pause
+        # until that history is removed. The end of a pause is therefore the best time to flush.
         if self._deletes_are_paused and not deletes_are_paused:
             self._is_requested = True
         self._deletes_are_paused = deletes_are_paused

@@ -4,7 +4,8 @@ Heartbeats need neither a disk nor more than a quorum, so no election replaces s
 therefore exchange ``FitnessReport`` messages. Leadership moves only to a node of a strictly better
 ``rank``, and balancing never moves it to a worse one, so it cannot move in circles.
 
-A *link* is a peer whose reports arrive. The *accounts* are the users and roles in the catalog.
+A node has a *link* to each peer whose reports it receives. The *accounts* are the users and
+roles in the catalog.
 """
 
 from collections.abc import Collection, Mapping
@@ -35,8 +36,8 @@ HUNG_MS: Final = 5000
 """The duration of a sync from which a slow disk counts as hung."""
 
 CONNECT_TIMEOUTS: Final = 5
-"""The election timeouts for which a peer's new link is no reason to hand over, because a node that
-starts does not connect to all peers at the same time.
+"""The election timeouts for which a peer's new link is no reason to hand over. A node that starts
+does not connect to all peers at the same time, so some peers briefly have more links than others.
 """
 
 
@@ -90,7 +91,8 @@ class Fitness:
         for peer, expires_at in list(self._expires_at.items()):
             if expires_at < ticks or peer not in self._peers:
                 self._reports.pop(peer, None)
-            # A closed link counts until it expires, so that all nodes lose a dead peer together.
+            # After a connection closes, its link counts until the last report expires. All nodes
+            # then lose a dead peer at about the same time, so none seems to have more links.
             if expires_at < ticks:
                 del self._expires_at[peer], self._links_count_at[peer], self._probations[peer]
         sync_ticks = self._stalls.effective_ticks(ticks, sync_ticks)
@@ -131,7 +133,9 @@ class Fitness:
             replica.is_outpaced = stays_slow and not consensus.peers_are_slow
 
     def _peers_are_slow(self, replica: Replica) -> bool:
-        """Return whether other slow voters rule out a quorum that is clearly faster."""
+        """Return whether every quorum of the other voters includes a slow voter that is not
+        ``FASTER`` times as fast as this node. Return False if there is no such voter.
+        """
         configuration = replica.consensus.configuration
         others = configuration.all_voters() - {replica.replica}
         slow = {

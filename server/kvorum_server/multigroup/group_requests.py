@@ -38,7 +38,7 @@ HOPS_MAX = 3
 """The number of nodes that one call tries in order to reach the leader."""
 
 RETRY_TICKS_MIN = 20
-"""The minimum wait before a retry. It grows to twice the latest response time."""
+"""The minimum wait before a retry. The actual wait adapts to twice the response time."""
 
 EARLY_RETRIES_MAX = 32
 """The number of dropped calls to one group that are retried at the next tick. Further calls wait
@@ -79,6 +79,7 @@ class GroupRequest:
 class GroupRequests:
     """The outgoing and incoming calls of one node. `activate` includes a replica in the current
     turn.
+
     All these commands are idempotent, and the code that sends one retries until it observes the
     effect. This class may therefore drop a command. It does so after a few redirects that reach no
     leader, or immediately after a BUSY or UNCERTAIN error.
@@ -156,7 +157,9 @@ class GroupRequests:
         retry_at = self._ticks + self._retry_ticks
         if follow_ups:
             in_flight.update(dict.fromkeys(follow_ups, retry_at))
-        # A client learns of its lock only at commit, so measure its inactivity from then.
+        # A transaction's age counts from the timestamp of its entry, but its client can continue
+        # only after that entry is applied. Subtract this delay, so that a slow commit does not make
+        # the client look inactive.
         log_time = replica.log_time - replica.commit_delay_ms
         wanted = replica.machine.deferred_requests(log_time, in_flight, self._directory.level)
         if not wanted:

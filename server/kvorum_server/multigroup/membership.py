@@ -186,7 +186,9 @@ class MembershipManager:
             self.call(command, outbox)
 
     def _next_check_at(self) -> int:
-        """Return the tick of the next check of all groups. It coincides with heartbeats."""
+        """Return the tick of the next check of all groups. With the default ``heartbeat_ticks``,
+        heartbeats are sent in the same tick, so the check needs no wake-up of its own.
+        """
         is_idle = self._seen_catalog == self._directory.catalog_index and not any(
             replica.is_leader for replica in self._replicas.by_group.values()
         )
@@ -337,7 +339,9 @@ class MembershipManager:
             self.call(Submission(raise_level=RaiseLevel(level=bootstrap.level)), outbox)
 
     def _generate_token_key(self, outbox: Outbox) -> None:
-        """On the catalog's leader, generate the signing key, so that it precedes enabling auth."""
+        """On the catalog's leader, generate the key that signs tokens. This happens as soon as the
+        catalog needs one, so that it exists when auth is enabled.
+        """
         catalog = self._directory.catalog
         if catalog is None or not catalog.needs_token_key:
             return

@@ -47,7 +47,8 @@ Steps = Generator[None, None, str]
 
 def stranded_ms(config: Config) -> int:
     """Return how long a follower must have lacked committed entries to be stranded."""
-    # The staleness bound of a current follower is several heartbeats old.
+    # Even a current follower can only prove that it was up to date several heartbeats ago, so this
+    # time must grow with the timer options.
     return max(STRANDED_MS, 3 * config.election_ticks_max * config.tick_ms)
 
 
@@ -148,7 +149,8 @@ class Reclaims:
         if not request.rewrites:
             yield from self._delete_history()
             return ""
-        # A running compaction, a snapshot or the copies of deleted values need space only briefly.
+        # Retry, because a RocksDB compaction, a snapshot or the copies of deleted values may occupy
+        # the space only briefly.
         for pause_ms in RETRY_PAUSES_MS:
             error = yield from self._await_run()
             if not error:
@@ -170,6 +172,7 @@ class Reclaims:
     def _discard_stranded(self) -> Iterator[None]:
         """Discard the state of the replicas that stay stranded, if that can free enough space."""
         stranded = yield from self._find_stranded()
+        # Assume the best case, in which all of the engine's files are freed.
         free_bytes = self._tick.unused_bytes + self._engine.stats().disk_bytes
         if free_bytes < self._space.status.resume_bytes:
             return
@@ -273,7 +276,7 @@ class Reclaims:
         self._error = error
         self._run = None
         self._finished = self._started
-        # Automatic runs take at most half of the time.
+        # Pause for as long as this run took, so that automatic runs take at most half of the time.
         self._check_at = max(self._check_at, self._now + (self._now - started_at))
 
     def _delete_history(self) -> Iterator[None]:

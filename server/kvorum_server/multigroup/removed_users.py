@@ -24,7 +24,8 @@ def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -
     owners = {user for _, machine in machines for user in machine.owners()}
     if not owners:
         return False
-    # Numbers are never reused. A higher number belongs to a user not yet in this catalog copy.
+    # User numbers are never reused. A number above `last_number` belongs to a new user that this
+    # node's replica of the catalog does not have yet.
     removed = {user for user in owners if user <= accounts.state.last_number}
     removed.difference_update(user.number for user in accounts.users.values())
     kept = set(accounts.state.kept_owners)

@@ -158,7 +158,9 @@ class ReplicaManager:
         self._recover(recovered)
 
     def moved_to(self, address: str) -> None:
-        """Request that the catalog store `address` as this node's address."""
+        """Request that the catalog store `address` as this node's address. The request stays in
+        effect until this method is called with an empty string.
+        """
         self._membership.address = address
 
     def record_backups(self, records: Sequence[RecordBackup]) -> None:
@@ -221,7 +223,7 @@ class ReplicaManager:
         Each call has these steps:
 
         1. Handle the events.
-        2. Let each replica propose its accepted commands as one log entry.
+        2. Let each replica propose its accepted commands, normally as one log entry.
         3. Collect each replica's messages and write-ahead log records.
         4. Apply the committed, durable entries of all groups. This step alone may be postponed to
            the next call, so that it does not delay the output of step 3.
@@ -483,7 +485,8 @@ class ReplicaManager:
             self._wake(replica)
             replica.step(peer, envelope, outbox)
             if replica.is_done(outbox):
-                # After a late acknowledgement, the next tick must send the commit index.
+                # If the message acknowledged entries that were already committed, the leader must
+                # send that follower the commit index at the next tick.
                 self._skipper.check_consensus(replica)
             else:
                 self._active[replica.group] = replica
@@ -575,7 +578,8 @@ class ReplicaManager:
         for replica in self.replicas.values():
             replica.transfers.sharers = sending
             replica.requests.stopping = self.stopping
-            # Followers authorize reads with their own catalog, so it must not lag by a tick.
+            # A watched replica gets each commit index immediately. The catalog always needs that,
+            # because followers authorize reads with their own replica of it.
             is_catalog = replica.group == CATALOG_GROUP
             replica.consensus.watched = is_catalog or self._watches.is_watched(replica.group)
             replica.consensus.advance_to(ticks - 1)  # `replica.tick` counts the current tick
@@ -651,6 +655,7 @@ class ReplicaManager:
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
         replica.transfers.catch_ups.produce(outbox)
+        # Without a majority hash, this state may be the corrupt one, so it must not be copied.
         if not replica.state_check.lacks_majority:
             replica.transfers.produce(outbox)
         receiver = replica.transfers.arrived()

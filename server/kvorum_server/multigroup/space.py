@@ -98,7 +98,8 @@ class DiskSpace:
         free_bytes = tick.free_bytes
         reserve = self._config.disk_reserve_bytes
         resume = resume_bytes(reserve, tick.volume_bytes) if tick.volume_bytes else 2 * reserve
-        # Retained segments use at most half of the space that would be spare without them.
+        # `free_bytes` excludes the retained segments. If they may use only as much as is still
+        # spare, they use at most half of the space that would be spare without them.
         retention_bytes = min(self._config.log_retention_bytes, max(0, free_bytes - resume))
         self.status = SpaceStatus(
             # A disk without any free space is full even if the reserve is 0.
@@ -119,6 +120,7 @@ class DiskSpace:
         readings.append((now, self.status.free_bytes - self.status.resume_bytes))
         while readings[0][0] < now - SHORTAGE_MS:
             readings.popleft()
+        # Use the best recent reading, so that a brief shortage discards no history.
         spare_bytes = max(spare for _, spare in readings)
         limits = [self._config.undo_bytes_max, spare_bytes // 2]
         if volume_bytes:

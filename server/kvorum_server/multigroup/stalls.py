@@ -63,7 +63,8 @@ class RecentStalls:
 class Probation:
     """Keeps leadership from returning to a peer whose disk has been slow repeatedly.
 
-    The first slow period has no probation. Each further one doubles it.
+    The first slow period has no probation, and the second has ``PROBATION_TIMEOUTS``. Each further
+    one doubles the probation, up to ``PROBATION_TIMEOUTS_MAX``.
     """
 
     def __init__(self, config: Config) -> None:

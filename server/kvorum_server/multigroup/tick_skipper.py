@@ -36,7 +36,9 @@ class TickSkipper:
         self._group_requests = group_requests
         self._writes = writes
         self._skipped_max = 2 * config.heartbeat_ticks + 1
-        """The longest sleep of a node that leads no group. A heartbeat normally ends it first."""
+        """The longest sleep of a node that leads no group. It exceeds the heartbeat interval of an
+        idle leader, which is doubled, so a heartbeat normally ends the sleep first.
+        """
         # Checking all replicas for work after every event would be too slow. They are all checked
         # only when a tick runs. Between ticks, only the replicas that handle an event are checked.
         # Once a replica is found to have work, this flag stays False until the next tick.

@@ -157,6 +157,7 @@ class WatchManager:
             reason = f"this stream has client_watches_max ({stream_max}) watches; close some"
             return _error(LIMIT_EXCEEDED, reason)
         permissions = self._access.known_permissions(watcher.identity)
+        # Without an authenticated user, there is no per-user limit.
         own_max = 0 if permissions is None else self._config.user_watches_max
         exceeded = exceeded_limit(
             self.count,
@@ -189,7 +190,7 @@ class WatchManager:
             if changes is not None:
                 changes.listen()
         position = (created.from_revision, 0)  # the first event of that revision
-        began_at = (0, 0)
+        began_at = (0, 0)  # with a start revision, `reached` never has to leave the watch out
         if not created.from_revision and changes is not None:
             position = began_at = changes.next_position
         watch = GroupWatch(

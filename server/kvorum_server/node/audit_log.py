@@ -65,7 +65,8 @@ class AuditLog:
         """Queue one record. `via` is the address of the node that forwarded the request."""
         fields = {"user": user, "address": address, "via": via, "act": act, "about": about}
         fields |= {"outcome": outcome, "reason": reason}
-        # A client without credentials can cause a rejection, so it must not control the size.
+        # Any client can cause a rejection, even without credentials. Truncate the fields, so that
+        # such a client cannot write lines of any size.
         if outcome == "refused":
             fields = {name: _clipped(value) for name, value in fields.items()}
         line = self._line(**fields)

@@ -75,7 +75,8 @@ class Health:
         self._grace_seconds = FAILOVERS * config.election_ticks_max * config.tick_ms / 1000
         self._leader_seen_at: float | None = None
         self._has_recent_leader = False
-        # Long election timeouts imply rare heartbeats, which report the lag of an idle replica.
+        # An idle replica learns its lag only from heartbeats, and they are rare if election
+        # timeouts are long.
         self._lag = LagTracker(max(CAUGHT_UP_SECONDS, self._grace_seconds))
         self._has_served = False
         """Whether this process has ever been ready while it held a replica of a partition."""

@@ -29,8 +29,9 @@ TTL_MS_MAX = 1 << 62
 """A lease's expiry is the log time plus its TTL and must fit in 63 bits, so each gets half."""
 
 TIMEOUT_TICKS_ASSUMED = 20
-"""The election timeout from which the bound of ``tick_ms`` is computed. The status reports that
-timeout as a 32-bit number of milliseconds.
+"""The status reports the election timeout as a 32-bit number of milliseconds. ``tick_ms`` is
+lowered only until this many ticks fit in that number. If the timeout has more ticks,
+``election_ticks_min`` is lowered next.
 """
 
 

@@ -45,7 +45,8 @@ class LogChecks:
         """Start a check, unless none is due or one is running."""
         if self._is_running or not self._replicas:
             return
-        # `kvorum verify` compares every group, so one group suffices to notice it.
+        # `kvorum verify` starts a state check in every group, so the index of one group's latest
+        # check shows whether the command has run.
         compared_index = self._replicas[min(self._replicas)].state_check.index
         if now >= self._due_at or compared_index != self._compared_index:
             self._due_at = now + INTERVAL_SECONDS

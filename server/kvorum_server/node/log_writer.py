@@ -69,7 +69,8 @@ class LogWriter:
             action()
 
     def when_current(self, action: Callable[[], bool]) -> None:
-        """Run `action` each time that all queued writes have been appended, until it returns True.
+        """Run `action` whenever all queued writes have been appended and the log has preallocated
+        space, until `action` returns True.
 
         `action` may append to the log.
         """
@@ -153,7 +154,9 @@ class LogWriter:
 
     def _synced(self, newest: int | None) -> None:
         self._is_syncing = False
-        # Measure again immediately after an outlier, so that it does not count for long.
+        # `sync_ticks` reports this duration until the next sync. If it is far above the previous
+        # one, sync again at the next tick, so that one outlier does not make the disk look slow for
+        # long.
         self._probe_at = 0.0 if self._running_ticks > 2 * self._last_ticks + 2 else None
         self._last_ticks = self._running_ticks
         self._running_ticks = 0

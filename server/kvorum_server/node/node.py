@@ -2,7 +2,7 @@
 
 The event loop runs the turns. It also appends to the write-ahead log, which only writes to the page
 cache. One thread syncs the log, one flushes the storage engine, and several prefetch rows. These
-calls release the GIL.
+calls release the GIL. Further threads read old log segments and rewrite the engine's files.
 
 Any exception from a turn, sync or flush stops the node. A failed fsync is never retried, because
 the contents of the disk are then unknown. A node that has hit a bug must not keep serving either. A
@@ -104,6 +104,7 @@ class Node:
         """The timer of the next tick."""
         self._health_at = self._machine_checked_at = 0.0
         self._revoked: object = None
+        """The mapping of revoked certificates that connections were last checked against."""
 
     # --- Startup ---
 

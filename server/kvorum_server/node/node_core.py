@@ -53,7 +53,7 @@ SECOND_TICKS = 40
 
 SHORTAGE_TICKS = 4
 """The interval of disk checks while less than ``SHORTAGE_BYTES`` is usable, because writes could
-use that up in a second.
+fill that space between two of the infrequent checks.
 """
 
 SHORTAGE_BYTES = 512 * MIB

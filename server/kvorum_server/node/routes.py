@@ -123,7 +123,9 @@ class Server:
         self.http2 = Http2Server(
             {**methods, **grpc_methods, **self._standard_methods()},
             authorize=guard.authorize,
-            # The gateway caches the origin of a caller, which depends on the feature level.
+            # A new value clears the cache of authorized callers. The feature level is included
+            # because it decides whether the gateway forwards a caller's address, which is cached
+            # too.
             accounts_version=lambda: (guard.accounts_version(), level()),
             http=http.protocol,
             streams_max=config.client_watches_max + UNARY_CALLS_PER_CONNECTION,

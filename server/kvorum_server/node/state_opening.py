@@ -12,7 +12,8 @@ but does not lead or serve requests, and its status shows an alarm.
 The database is corrupt if its files or rows cannot be read, if rows contradict each other, or if it
 lacks changes that the log records as flushed. A full disk or a permission error is not corruption.
 A running node that detects corruption writes a marker file and stops. The error may be transient,
-so the next start reads the whole database before it replaces it.
+so the next start reads the whole database and keeps it if it is intact. A database whose errors
+recur is replaced without that check, if peers can rebuild it.
 
 A group cannot be rebuilt if its log was compacted and it has no other voter. In that case the
 database is not replaced, and the error asks the operator to restore a backup or to salvage it.

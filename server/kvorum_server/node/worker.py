@@ -16,7 +16,7 @@ from functools import partial
 
 READ_THREADS = 8
 THREAD_KEYS_MIN = 16
-"""A read is split among threads only into parts of at least this many keys."""
+"""When a read is split among threads, each part except the last has at least this many keys."""
 
 SLICE_SECONDS = 0.005
 
@@ -60,7 +60,8 @@ class Worker:
     def submit_steps(self, steps: Iterator[None], done: Callable[[], None]) -> None:
         """Exhaust `steps` in the thread, then run `done` on the event loop.
 
-        The steps need the GIL, so they wait for the event loop after each time slice.
+        The steps need the GIL. After each ``SLICE_SECONDS``, the thread therefore pauses until the
+        event loop has run and submitted the next slice.
         """
         is_finished = False
 

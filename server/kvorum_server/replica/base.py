@@ -64,6 +64,7 @@ class ReplicaBase:
         self.applied = (status.applied_index, status.applied_term)
         """The (index, term) of the last applied entry."""
         self._commit_at_start = consensus.commit
+        """The commit index that was recovered from the log (see ``is_replaying``)."""
         self.log_timings = LogTimings()
         self.disk_space = SpaceStatus()
         self.is_outpaced = False
@@ -90,7 +91,7 @@ class ReplicaBase:
 
     @property
     def is_replaying(self) -> bool:
-        """Whether the state is still older than before the node's restart."""
+        """Whether this replica is still applying entries that were committed before the restart."""
         return self.applied[0] < self._commit_at_start
 
     # --- Staleness ---
@@ -143,8 +144,9 @@ class ReplicaBase:
             return max(0, self.log_time - milliseconds)
         # During a leader change, `log_time` can fall back to the timestamp of the last entry.
         log_time = max(self.log_time, self.consensus.freshness.log_time)
-        # A follower's copy of the clock lags, so add the time since the follower was last known to
-        # be up to date. This adds too much if an entry or heartbeat has advanced the copy since.
+        # A follower's copy of the log time lags, so add the time since the follower was last known
+        # to be up to date. The sum is too high if an entry or heartbeat has advanced the copy
+        # since.
         age = self._now - self.consensus.fresh_at
         return max(0, log_time + age - milliseconds)
 

@@ -56,10 +56,12 @@ NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup", "
 """Internal commands that only other nodes may send."""
 
 SMALL_BATCH_BYTES = 16 << 10
-"""A batch up to this size is cheap to authorize, even if its commands exceed their limits."""
+"""A larger batch has the lengths of its lists checked before it is authorized, because authorizing
+an oversized command could block the node.
+"""
 
 DRAIN_MS = 250
-"""An estimate of the time that a node needs for a full request queue."""
+"""An estimate of the time that a node needs to process a full request queue."""
 
 RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
 
@@ -111,8 +113,8 @@ def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
 
 
 def retry_after_ms(backlog: float) -> int:
-    """Return the retry delay after BUSY: about the time for `backlog`, the queued work as a
-    multiple of the queue limit.
+    """Return the retry delay after BUSY, which is about the time that the node needs for its queued
+    work. `backlog` is that work as a multiple of the queue limit.
 
     >>> [retry_after_ms(backlog) for backlog in (0.0, 0.5, 1.0, 3.0, 1000.0)]
     [20, 125, 250, 750, 2000]

@@ -91,7 +91,9 @@ class CatchUps:
         self._timeout_ticks = config.snapshot_timeout_ticks
 
     def needed_after(self, *, is_sending: bool = False) -> list[int]:
-        """Return the position of each follower, or only of those that are receiving entries."""
+        """Return, for each follower, the index after which it needs entries. With `is_sending`,
+        include only the followers that are receiving entries.
+        """
         followers = self._followers.values()
         return [
             follower.start[0] for follower in followers if follower.is_sending or not is_sending
@@ -135,8 +137,10 @@ class CatchUps:
         self.snapshot_continues(target, self._config.snapshot_timeout_ticks)
 
     def snapshot_continues(self, target: ReplicaId, timeout_ticks: int) -> None:
-        """Exempt `target` from the budget for `timeout_ticks`. Without the retained entries it
-        would need a second snapshot, during which the budget would be exceeded again.
+        """Exempt `target` from the budget for `timeout_ticks`.
+
+        If the entries after its snapshot were released, `target` would need a second snapshot,
+        during which the budget would be exceeded again.
         """
         if target in self._followers:
             self._followers[target].exempt_ticks = self._timeout_ticks = timeout_ticks
@@ -152,7 +156,9 @@ class CatchUps:
         return True
 
     def rejected(self, source: ReplicaId, response: AppendResponse) -> None:
-        """Handle a rejected append. Ignore it unless it follows ``sent``, as a probe does."""
+        """Handle a rejected append. Ignore it unless its previous entry was ``sent``, as in a
+        probe.
+        """
         catch_up = self._followers.get(source)
         consensus = self._replica.consensus
         if catch_up is None or not catch_up.is_sending or response.term != consensus.term:
@@ -160,7 +166,7 @@ class CatchUps:
         if response.refused_index != catch_up.sent[0]:
             return
         if consensus.status().matched.get(source, 0) < catch_up.start[0]:
-            self._give_up(source)  # it also lacks entries that were not retained
+            self._give_up(source)  # the follower also lacks entries that were not retained
         else:
             catch_up.rewind()  # an append was lost
 

@@ -177,7 +177,7 @@ class Outbox:
         else:
             reply.ids.extend(ids)
             reply.results.extend(results)
-            # The position must cover the latest result too.
+            # The fields describe the replica, and must not be older than the latest result.
             reply.term = term
             reply.log_time = log_time
             reply.revision = revision

@@ -71,13 +71,14 @@ class PendingRead:
         self.allowed_at = allowed_at
         """When the query became ready to run, in monotonic seconds."""
         self.kept_alive_at = self.stepped_until = allowed_at
-        """When the last empty reply was sent, and when the last step of the scan was to end."""
+        """When the last empty reply was sent, and the planned end of the scan's last step."""
         self.locked_since: int | None = None
         """The log time at which a lock first blocked the query."""
 
     def next_step(self, moment: float) -> float:
         """Return the seconds for the scan's step that starts at `moment`."""
-        # The step grows with the node's other work, so that a busy node does not starve the scan.
+        # A step lasts half as long as the node's other work since the previous step, within limits,
+        # so that a busy node does not starve the scan.
         seconds = min(SLICE_SECONDS, max(SHORT_SLICE_SECONDS, (moment - self.stepped_until) / 2))
         self.stepped_until = moment + seconds
         return seconds
@@ -216,7 +217,7 @@ class ReadQueue:
         self._locked: list[tuple[int, int, PendingRead]] = []
         """(connection, request id, read) of the queries blocked by locks, in arrival order."""
         self._locked_at = 0
-        """The applied index when a query was last blocked. The next entry causes a retry."""
+        """The applied index when a query was last blocked. A later index causes a retry."""
         self._last_token = 0
         self.waiting = 0
         """The number of unanswered queries, in all stages."""
@@ -445,7 +446,7 @@ class ReadQueue:
 
     @property
     def has_blocked(self) -> bool:
-        """Whether any query is blocked by a transaction's lock."""
+        """Whether any query is blocked by a transaction's lock or an overdue key."""
         return bool(self._locked)
 
     def retry_blocked(self) -> None:

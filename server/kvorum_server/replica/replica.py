@@ -129,7 +129,9 @@ class Replica(ReplicaBase):
         self._forecast: RenewalForecast | None = None
         """The results of the committed lease renewals that wait for the end of a sweep."""
         self._prefetch: RunningPrefetch | None = None
+        """Reads the rows of ``_next_commands``."""
         self._backlog_is_due = False
+        """Whether a follower must apply its backlog now instead of at the next tick."""
         self._turns_waited = 0
         self._was_leader = False
         self._logged_role: dict[str, str | int] = {}
@@ -211,6 +213,8 @@ class Replica(ReplicaBase):
     def caught_up(self) -> set[ReplicaId]:
         """On the leader, return the learners that have a state and a nearly complete log."""
         status = self.consensus.status()
+        # With a short log this index is 0 or less, but a learner must still have acknowledged an
+        # entry.
         caught_up_index = status.last_index - self._config.learner_lag_entries_max
         return {
             learner
@@ -327,8 +331,8 @@ class Replica(ReplicaBase):
             self._confirm_renewals(outbox)
 
     def _confirm_renewals(self, outbox: Outbox) -> None:
-        """Respond to the committed lease renewals that wait behind an unfinished delete. Otherwise
-        a long delete would make their clients lose their locks.
+        """Respond to the committed lease renewals that wait behind an unfinished sweep. Otherwise a
+        long sweep would make their clients lose their locks.
         """
         machine = self.machine
         assert isinstance(machine, KvMachine)

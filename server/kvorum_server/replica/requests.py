@@ -1,8 +1,8 @@
 """Tracks the client requests of one replica, from their validation to their reply.
 
-Commands that arrive together become one log entry (see ``batching.py``), and get their replies when
-it is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its read index, a stale
-one for the end of the turn.
+Commands that arrive together share a log entry if they fit (see ``batching.py``), and get their
+replies when it is applied. Queries wait in ``reads.ReadQueue``: a linearizable one for its read
+index, a stale one for the end of the turn.
 
 Every request gets exactly one reply, unless the node fails or the client disconnects.
 """
@@ -56,11 +56,13 @@ REBUILDING: Final = error_result(
 
 FAST_COMMIT_MS: Final = 5
 FAST_COMMIT_AGE_MS: Final = 1000
-"""Commits count as fast if one has taken at most ``FAST_COMMIT_MS`` within this time."""
+"""Commits count as fast for ``FAST_COMMIT_AGE_MS`` after one has taken at most
+``FAST_COMMIT_MS``.
+"""
 
 COLLECTED_COMMANDS_MAX: Final = 64
-"""The number of commands from which an entry is appended without waiting for more, because the
-fixed cost of replication no longer matters.
+"""With this many commands, an entry is appended without waiting for more, because the fixed cost of
+replication no longer matters.
 """
 
 THIS_NODE: Final = 0
@@ -110,8 +112,10 @@ class Requests:
         """
         self._follow_ups_are_due = False
         self._log_was_full = False
+        """Whether ``follow_ups`` found the log full, and must be retried before client commands."""
         self._query_was_blocked = False
         self._new_reads_need_leader = False
+        """Whether the next batch of reads has a query that a follower may not serve."""
         self._batch_is_due = False
         """Whether the queued commands must be appended without waiting for more."""
         self._commits_are_fast_until = 0
@@ -381,7 +385,8 @@ class Requests:
         return bool(self._batcher.batches or self._urgent.batches)
 
     def _is_collecting(self) -> bool:
-        """Return whether the new commands should wait until the log is committed, or for a tick.
+        """Return whether new commands should wait for the commit of all earlier entries, or for the
+        next tick.
 
         Each entry costs messages and a sync on every replica, so commands that arrive one by one
         are cheaper together. With slow commits, entries are pipelined instead.

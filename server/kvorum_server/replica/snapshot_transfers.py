@@ -25,6 +25,7 @@ from kvorum_server.types import (
 )
 
 CHUNKS_PER_TURN = 4
+"""The limit for each follower, which keeps a turn short."""
 
 UNLIMITED = 1 << 62
 """A budget that disables throttling."""
@@ -141,8 +142,8 @@ class SnapshotTransfers:
         return min(snapshots + self.catch_ups.needed_after(is_sending=True), default=None)
 
     def _refill_budget(self) -> None:
-        """Set the bytes for the next tick. All groups share ``snapshot_bytes_per_second``, so that
-        snapshots do not slow down client requests.
+        """Set the bytes that may be sent until the next tick. All groups share
+        ``snapshot_bytes_per_second``, so that snapshots do not slow down client requests.
         """
         config = self._config
         # A lagging voter is not throttled, because the group tolerates fewer failures until it has

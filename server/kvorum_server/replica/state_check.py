@@ -177,7 +177,7 @@ class StateCheck:
         self._proposed_ticks = 0
         """The ticks until a check that was proposed but not applied may be proposed again."""
         self.index = 0
-        """The entry at which this replica has last started a check."""
+        """The index of the entry that started this replica's latest check, or 0."""
         self.last_result: StateCheckResult | None = None
         """On the leader: the result of the latest completed check."""
         self.agreed_at = (0, 0)

@@ -17,7 +17,7 @@ the read was allowed to run.
 """
 
 ERROR: Final = b"\n"
-"""The first byte of an encoded Result that is an error."""
+"""The first byte of an encoded Result that is an error: the protobuf tag of field 1."""
 
 
 def errors_in(results: list[bytes]) -> int:
