@@ -180,11 +180,12 @@ class BackupLoader:
             for key in list(rows)
             if key[SPACE_BYTES] in (Table.LARGE, Table.VALUE)
         }
-        if not large and not self._small_rows:
+        if not large and not self._small_rows:  # no large value awaits a flush
             engine.write(rows)
             return
         # Large values and keys are in different tables. A file with both would overlap every other
         # file, and RocksDB would have to rewrite all of them before the node could accept writes.
+        # The other rows therefore wait in memory until `_flush` has flushed the large values.
         engine.write(large)
         self._small_rows.update(rows)
 
@@ -244,7 +245,7 @@ class BackupLoader:
 
 
 def _new_lease(old_group: GroupId, lease: int) -> int:
-    """Return a new id for `lease`, which is unique across partitions and equal on every node."""
+    """Return a new id for `lease`. It is a hash, so every node computes the same id."""
     digest = blake2b(b"%d %d" % (old_group, lease), digest_size=8).digest()
     positive = int.from_bytes(digest, "big") >> 1
     return max(1, positive)  # 0 means no lease

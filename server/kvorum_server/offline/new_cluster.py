@@ -138,7 +138,8 @@ def force_new_cluster(
             )
         records = salvage.install(disk) if salvage else []
         records += _replacement_records(survivor_state.recreated, check)
-        # `revision` comes from a clock, which may be behind the clock of an earlier recovery.
+        # `revision` comes from a clock, which may be behind the clock of an earlier recovery. The
+        # stored revisions can therefore be higher.
         revision = revision_after(survivor_state.revision, revision)
         replicas = {**survivor_state.held, **survivor_state.recreated}
         records += recovery(old, survivor_state.survivor, replicas, new_cluster_id, revision)
@@ -262,8 +263,9 @@ def _torn_transactions(
                     "the commit"
                 )
             elif info.outcome == COMMITTED:
-                # These groups have not confirmed the commit. One that still has its part prepared
-                # will apply it. Any other may never have received its part on this node.
+                # `participants` are the groups that have not confirmed the commit. A group that
+                # still has its part prepared will apply that part. For any other group, this node's
+                # replica may never have received the part.
                 for other in info.participants:
                     if other in lost or (other, identity.number) not in waiting:
                         yield (
@@ -343,9 +345,9 @@ def recovery(
     `revision` should exceed every revision of the old cluster, so that fencing tokens keep
     increasing. Afterwards, a request for an older revision fails as compacted.
     """
-    # This is the index of the command that is appended to the catalog below. It becomes the version
-    # of every new configuration. A leader changes no members while its catalog is older than that
-    # version, so it cannot add the lost nodes back.
+    # This is the index of the catalog's second new entry, which removes the lost nodes. It becomes
+    # the version of every new configuration. A leader changes no members while its catalog is older
+    # than that version, so it cannot add the lost nodes back.
     forget = last_entry(replicas[CATALOG_GROUP]).index + 2
     commands = {
         CATALOG_GROUP: (

@@ -1,7 +1,8 @@
 """Makes the rows of a partition consistent after some of them were lost, and names the losses.
 
-The history is discarded, as it would be by the new cluster's first entry. The indexes are derived
-again, and a key whose value or lease is missing is deleted.
+The history is discarded, because ``recover`` compacts all old revisions anyway (see
+``new_cluster.recovery``). The indexes are derived again, and a key whose value or lease is missing
+is deleted.
 """
 
 from collections import Counter
@@ -40,7 +41,9 @@ _DESCRIPTIONS = {
     Table.PHASE: "phases of three-phase commits",
     Table.REQUEST: "request ids, so a retry of such a request runs again",
 }
-"""The data that each table holds for the operator, other than keys and derived data."""
+"""How the loss of each table is described to the operator. Lost keys are named separately, and
+the indexes can be derived again.
+"""
 
 
 def touches(holes: Sequence[Hole], space: int, table: Table) -> bool:

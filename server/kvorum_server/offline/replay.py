@@ -53,7 +53,7 @@ def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica
     machine = KvMachine(
         space=replica.space,
         overlay=overlay,
-        # Without an age limit, the machine reads no events when it loads. They may be unreadable.
+        # With an age limit, loading the machine would read stored events, which may be corrupt.
         config=replace(with_cluster_settings(Config(), bootstrap), history_age_ms=0),
         group=replica.group,
         tokens=TokenRange.of_partition(replica.group - 1, partitions) if partitions > 1 else None,

@@ -382,7 +382,8 @@ class RowCheck:
                     if revision > meta.compacted_revision:
                         self._unmatched += 1
                     else:
-                        # `_event` does not match compacted events, but this value is readable.
+                        # This version was still current at the compacted revision, so clients can
+                        # read its value. `_event` skips compacted events, so check the value here.
                         self._event_of_pointer(rest, row)
             case HistoryKind.INLINE:
                 if mod_revision(row[1:]) != revision:
@@ -464,7 +465,7 @@ class RowCheck:
                     "entry that wrote the event)"
                 )
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
-            # A reference uses these two fields for other purposes.
+            # A reference uses the chunk and offset fields for other purposes.
             if (own_chunk, own_offset) != (chunk, offset) and not is_reference(version):
                 raise InvalidRow(
                     f"the database is corrupt: the change event of revision {revision} is stored "
@@ -640,7 +641,8 @@ class RowCheck:
             REQUEST_BYTES.unpack(row)  # checks the length
             return
         (period,) = REQUEST_PERIOD.unpack_from(rest)
-        # The length of a period is an option that `verify` does not know. It is at least 1 ms.
+        # `period` counts periods of log time, whose length `verify` does not know. A period has at
+        # least 1 ms, so its number cannot exceed the log time.
         if period > self._meta_row().stamp:
             raise InvalidRow(
                 "the database is corrupt: the cached result of a client request has a timestamp "

@@ -84,8 +84,8 @@ class _Copy:
     replica: RecoveredReplica
     meta: MetaRow
     contradiction: str
-    """The error that is recorded for the database, unless it is only a failure of the engine or an
-    earlier salvage. If this is not empty, even readable rows may be wrong.
+    """The error that is recorded for the database, if it implies that even readable rows may be
+    wrong. Empty if there is none, or if it only reports an engine failure or an earlier salvage.
     """
 
 
@@ -156,7 +156,7 @@ def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
             engine = stack.enter_context(mirrored_with_repairs(directory))
         except EngineDamage:
             continue
-        # A database can still have the rows of a state that has diverged.
+        # Skip the states that were recorded as lost. Their rows may still exist, but be wrong.
         is_current = directory.name == STATE_DIRECTORY
         lost = spaces_without_state(check.replicas) if is_current else lost_spaces(directory)
         error = recorded_corruption(directory)
@@ -277,8 +277,8 @@ class Salvage:
         if state.is_dir() and any(state.iterdir()):
             reason = recorded_corruption(state) or _REPLACED
             quarantine_state(self._data, EarlierDamage(reason), self._lost_spaces)
-        # This must follow the quarantine, because a node deletes the rows of lost states from its
-        # current database.
+        # This must follow the quarantine. A starting node deletes the rows of lost states from its
+        # current database, so in the other order, a crash here could destroy the only copy.
         write_records(disk, [StateLost(replica.group, replica.replica) for replica in replicas])
         make_state_directory(self._data, self._check.reading.state.identity)
         with closing(RocksEngine(state, Config())) as engine:
@@ -318,8 +318,8 @@ class Salvage:
 
     def _latest_of(self, replica: RecoveredReplica, copies: list[_Copy]) -> _Copy:
         """Return the most advanced usable copy. One with a contradiction is the last resort."""
-        # A copy that is not in the log is installed as a snapshot, which must be newer than the
-        # checkpoint.
+        # A copy that the log of `replica` cannot continue is installed as a snapshot, which must be
+        # newer than the checkpoint.
         usable = [
             copy
             for copy in copies

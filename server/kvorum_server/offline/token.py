@@ -18,6 +18,7 @@ from kvorum_server.offline.verify import state_of
 from kvorum_server.types import CATALOG_GROUP
 
 TOKEN_MS = 3_600_000
+"""The token's lifetime in log time. It counts from the last catalog entry that this node has."""
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -3,7 +3,7 @@
 ::
 
     DATA/log                 the write-ahead log and the directory's lock
-    DATA/state               the RocksDB database, and the node's id in identity.txt
+    DATA/state               the RocksDB database, and the node's identity in identity.txt
     DATA/quarantine-1        a corrupt log, the database from that time, and the error in damage.txt
     DATA/quarantine-state-1  a corrupt database (the log was intact), and the error in damage.txt
 """
@@ -377,10 +377,11 @@ def quarantine_state(data: Path, damage: StorageError, lost: Collection[int]) ->
     return that directory. Raise OSError if a file cannot be written or moved.
 
     `lost` lists the spaces of the replicas that have already lost their state. Their rows may be
-    readable but wrong, and afterwards the log cannot distinguish them from the others.
+    readable but wrong. The list is saved with the database, because the log will soon record every
+    replica's state as lost.
 
     The database's directory is normally renamed. If it is a mount point, the files move into a
-    subdirectory of it instead. The node keeps its id, and gets new data from its peers (see
+    subdirectory of it instead. The node keeps its identity, and gets new data from its peers (see
     ``node/state_opening.py``).
     """
     mark_state_corrupt(data, damage)

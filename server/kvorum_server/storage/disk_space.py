@@ -68,7 +68,7 @@ def largest_compaction(
     # Level 0 and the memtables are merged with the whole of the first level that has files.
     merged = _size(below[0] if below else [])
     if below and base_level < min(levels):
-        # They go to an empty level instead, from which their files move down one by one.
+        # `base_level` is an empty level above that one. Its new files then move down one by one.
         merged = min(merged, step_bytes + max(file.size_bytes for file in below[0]))
     largest = memory_bytes + _size(fresh) + merged
     for file, overlapping in _overlaps(below):
@@ -83,8 +83,8 @@ def largest_compaction(
 def widest_file(files: Iterable[TableFile]) -> TableFile | None:
     """Return the file below level 0 whose compaction into the next level is the largest.
 
-    Only a file that overlaps several files on that level counts, because splitting another one does
-    not reduce its compaction.
+    Only files that overlap several files on the next level are considered, because only their
+    compactions become smaller when they are split.
     """
     below = [level for number, level in _by_level(files).items() if number]
     sizes = {

@@ -28,7 +28,7 @@ EXTENT_BYTES = 4096
 
 
 class Extent:
-    """Writes the file ``extent``. `boot` is always the number of the node's starts."""
+    """Writes the file ``extent``. In each method, `boot` is the number of the node's starts."""
 
     __slots__ = ("_disk", "_file")
 

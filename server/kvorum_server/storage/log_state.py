@@ -47,9 +47,11 @@ _REPLICA_STATE = struct.Struct("<IQQQQQQQQ")
 class ReplicaState:
     """The metadata of one replica.
 
-    Its log holds the entries from ``start_index + 1`` to ``last_index``. ``skipped`` maps the
-    indexes that an operator has marked as no-ops to the entries' checksums. The rows in ``space``
-    are durable up to ``checkpoint_index``, but unusable if ``state_lost`` is true.
+    Its log holds the entries from ``start_index + 1`` to ``last_index``. ``start_term``,
+    ``start_stamp`` and ``configuration`` are the term, log time and membership at ``start_index``.
+    ``skipped`` maps the indexes that an operator has marked as no-ops to the entries' checksums.
+    The rows in ``space`` are durable up to ``checkpoint_index``, but unusable if ``state_lost`` is
+    true.
     """
 
     replica: ReplicaId
@@ -357,8 +359,9 @@ def _start_after(
 
 
 class LiveEntries:
-    """The index ranges of the newest copies of entries, by segment and group. A segment is needed
-    until all of its entries are compacted or replaced.
+    """Tracks which range of each group's entries is in each segment. If an index was written
+    several times, only the newest copy counts. A segment is needed until all of its entries are
+    compacted or replaced.
 
     >>> live = LiveEntries()
     >>> live.begin(1)

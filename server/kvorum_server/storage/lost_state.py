@@ -9,9 +9,9 @@ The node's first write to the write-ahead log includes a ``StateLost`` record fo
 replica. If the node crashes while waiting for a snapshot, the replica is therefore still rebuilding
 after the restart, and never serves partial data.
 
-The old database is not given up until that snapshot arrives, because every replica may be waiting
-for one. Each later start takes back the states that it can read there (``take_back``), and
-``kvorum-server recover`` salvages the others.
+The snapshot never arrives if all replicas of the group have lost their state. The quarantined
+database therefore remains a fallback. After a read error, each later start copies back the states
+that are now readable there (``take_back``). ``kvorum-server recover`` can salvage the others.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -89,8 +89,8 @@ def take_back(
         meta = None if replica.space in lost else stored_meta(old, replica.space)
         if meta is None or not is_in_log(meta, replica) or not is_readable(old, replica.space):
             continue
-        # This state may later be found corrupt. With a new space, the replica then no longer refers
-        # to the rows in `old`, so they are not copied again.
+        # Use a new space, so that the replica no longer refers to the rows in `old`. If the copied
+        # state later proves corrupt, the next start then does not copy the same rows again.
         space = 1 + max([*engine.spaces(), *(other.space for other in replicas.values())])
         store_rows(engine, space, rows_of(old, replica.space))
         replicas[replica.group] = replace(

@@ -24,7 +24,9 @@ compactions after each step.
 """
 
 START_SECONDS = 0.1
-"""The time in which a step is assumed to switch the memtable. RocksDB does not report that."""
+"""The assumed time until a step's flush has switched to a new memtable, and so takes no further
+rows. RocksDB does not report when that happens.
+"""
 
 TOMBSTONE_BYTES = 64
 """The assumed size of a tombstone in a file, after prefix compression."""
@@ -98,8 +100,9 @@ class ManualCompaction:
                 last = self._last_key(start, self.reserved_bytes)
             elif wide and wide not in split:
                 # A step fits only after this file, which overlaps many others, has been split.
-                # A tombstone for an unused key makes RocksDB rewrite the file on its own level,
-                # in parts that respect the current limit on compactions.
+                # A tombstone in the file's range makes RocksDB rewrite the file on its own level,
+                # in parts that respect the current limit on compactions. The random suffix makes
+                # sure that the tombstone deletes no real row.
                 first = last = wide.first + bytes(16) + os.urandom(16)
                 self._database.delete(first)
             elif self._rows_fit((free - space.flush_bytes() - FLUSH_SLACK_BYTES) // 2):
@@ -139,7 +142,7 @@ class ManualCompaction:
         """Return whether all live rows and tombstones are known to fit in `size_bytes`."""
         files = self._database.live_files()
         if sum(file["size"] for file in files) > RANGE_BYTES_MAX:
-            return False  # the iterator holds the GIL while it skips deleted rows
+            return False  # too slow to count: the iterator holds the GIL while it skips tombstones
         size_bytes -= TOMBSTONE_BYTES * sum(file["num_deletions"] for file in files)
         rows = self._database.iter()
         rows.seek_to_first()

@@ -1,7 +1,7 @@
 """Keeps compacted log segments for lagging followers, and reads their entries.
 
-A *retained* segment is not part of the log that recovery replays. It has a temporary name, so every
-release deletes it at startup.
+A *retained* segment is not part of the log that recovery replays. Its name has the suffix of
+temporary files, so a node deletes it at startup, even after a downgrade.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

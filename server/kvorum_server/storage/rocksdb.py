@@ -145,6 +145,7 @@ class RocksEngine:
         """The key ranges that contain only tombstones, which scans skip."""
         self._dropped: list[int] = []
         self._writes = 0
+        """A counter by which a scan detects that the database has changed since it started."""
         self._written_bytes = self._flushed_bytes = 0
         self._closed = False
         try:
@@ -347,8 +348,8 @@ class RocksEngine:
     def data_size(self) -> DataSize:
         """Return the size of the current database files, and of the rows that await a flush."""
         file_bytes = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
-        # Both are upper bounds: the first misses automatic flushes, and the second includes the
-        # memtable's Bloom filter.
+        # Use the lower of two upper bounds. The byte counters ignore RocksDB's automatic flushes,
+        # and `flush_bytes` includes the memtable's Bloom filter.
         unflushed_bytes = min(self._written_bytes - self._flushed_bytes, self._space.flush_bytes())
         return DataSize(file_bytes, unflushed_bytes)
 
@@ -370,12 +371,13 @@ class RocksEngine:
         usable = self._space.adjust(unreserved, has_readers=bool(self._cursors))
         usable = max(0, usable - incoming_bytes)
         self._unchecked_bytes = max(FLUSH_SLACK_BYTES, usable // 4)
-        # Even without a reserve, rows are held once no space is usable.
+        # The minimum of 1 starts holding when no space is usable, even if the reserve is 0.
         must_hold = self._free_bytes is not None and usable < max(1, self._reserve_bytes)
         if must_hold != self._space.is_holding:
             self._space.hold(must_hold)
             if must_hold and self.can_flush(free_bytes):
-                # A memtable with a Bloom filter cannot grow, so replace it with a flush.
+                # The current memtable has a Bloom filter, so its size limit cannot be raised. A
+                # flush makes RocksDB start a new memtable, which has no filter.
                 batch = WriteBatch(raw_mode=True)
                 # RocksDB does not replace an empty memtable, so write an existing row again.
                 batch.put(FORMAT_KEY, FORMAT.to_bytes(4, "big"))
@@ -562,7 +564,8 @@ def _open(path: Path, config: Config, read_only: bool) -> Rdict:
         raise DirectoryUnusable(str(path), "permission denied")
     options = _options(config)
     if shutil.disk_usage(path).free < config.disk_reserve_bytes:
-        options.set_memtable_prefix_bloom_ratio(0)  # so that the first memtable can hold rows
+        # The engine will start holding rows, and only a memtable without a Bloom filter can grow.
+        options.set_memtable_prefix_bloom_ratio(0)
     try:
         # Pass the options for the column family too. Otherwise the binding would open an existing
         # database with its saved options and a separate cache.

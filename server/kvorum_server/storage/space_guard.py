@@ -1,8 +1,9 @@
 """Fits RocksDB's flushes and compactions into the free disk space.
 
-RocksDB fails permanently if either runs out of space. As the space shrinks, the guard makes
-compactions smaller, starts them earlier, *holds* new rows in memory until a flush is requested that
-fits, and finally pauses compactions.
+RocksDB fails permanently if a flush or a compaction runs out of space. As the space shrinks, the
+guard makes compactions smaller and starts them earlier. It then *holds* new rows in memory: RocksDB
+no longer flushes automatically, and the node requests a flush only if the rows fit on the disk.
+Finally, the guard pauses compactions.
 """
 
 import contextlib
@@ -27,8 +28,8 @@ HELD_BYTES_MAX = 64 << 30
 """The largest memtable that RocksDB supports."""
 
 RESUME_MARGIN_BYTES = 64 * MIB
-"""The usable space above the reserve that one write cannot use up. It is enough to flush and
-compact the values that the largest delete copies.
+"""The usable space above the reserve at which automatic flushes resume. No single write can use it
+up: it is enough to flush and compact the values that the largest delete copies into the history.
 """
 
 MEMTABLE_BLOOM_RATIO = 0.05
@@ -93,6 +94,7 @@ class SpaceGuard:
         if self._step_bytes // 2 < step < 2 * self._step_bytes:
             return  # changing options is slow
         self._step_bytes = step
+        # The last term makes the files few enough to stay open, until they reach FILE_BYTES.
         file_bytes = max(MIB, step // 8, self._number("live-sst-files-size") // OPEN_FILES_MIN)
         self._change(
             disable_auto_compactions="true",  # until the caller has checked that they fit
@@ -102,8 +104,8 @@ class SpaceGuard:
         )
 
     def hold(self, is_holding: bool) -> None:
-        """Start or end holding. A start disables automatic flushes, except for the current
-        memtable.
+        """Start or end holding. A start disables automatic flushes from the next memtable on. After
+        the end, :meth:`resume_flushes` enables them again.
         """
         self._held = {}
         self._key_bytes = 0
@@ -114,7 +116,9 @@ class SpaceGuard:
             self._limit_memtable(is_limited=False)
 
     def resume_flushes(self, usable_bytes: int) -> bool:
-        """Enable RocksDB's flushes if that is safe. Return whether the caller must flush."""
+        """Enable RocksDB's automatic flushes if that is safe. Return True if they stay disabled and
+        the memtable is full, so that the caller must flush it.
+        """
         if self.is_holding or self._is_memtable_limited:
             return False
         # When a compaction ends, RocksDB restores the memtable limit that applied when it started,

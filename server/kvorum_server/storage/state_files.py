@@ -75,8 +75,9 @@ def _repairs(directory: Path, scratch: Path | None) -> dict[str, bytes]:
         size = intact_bytes(content)
         if size < len(content):
             repairs[manifest.name] = content[:size]
-    # RocksDB creates a MANIFEST and renames CURRENT with one sync of the directory, so the rename
-    # may survive alone. The previous MANIFEST then still exists, possibly beside unfinished ones.
+    # RocksDB creates a MANIFEST and points CURRENT at it with only one sync of the directory. After
+    # a power loss, CURRENT may therefore name a missing file. The previous MANIFEST then still
+    # exists, possibly beside unfinished ones, so use the newest one that opens.
     pointers = [f"{manifest.name}\n".encode() for manifest in manifests]
     if (directory / ENGINE_FILE).exists() and _read(directory / ENGINE_FILE) not in pointers:
         for pointer in reversed(pointers):

@@ -9,8 +9,8 @@ from typing import Final
 
 SLICE_SECONDS: Final = 0.01
 SHORT_SLICE_SECONDS: Final = 0.0001
-"""The shortest time slice of a scan. Another request needs several turns, and is delayed by one
-slice in each of them.
+"""The shortest time slice of a scan. It is this short because a concurrent request needs several
+turns, and the scan delays that request by one slice in each turn.
 """
 
 

@@ -118,6 +118,7 @@ class WriteAheadLog:
         self._syncing = False
         self._failed = False
         self._rewrite_did_not_fit = False
+        """Whether the disk was too full for the last :meth:`_rewrite_old_entries`."""
         self._disk_bytes = sum(segment.size_bytes for segment in (*self._segments, *self._spares))
 
     @classmethod
@@ -227,9 +228,9 @@ class WriteAheadLog:
         self._write(encode_write(self._end, self._durable, []))
 
     def begin_read(self, reads: Sequence[LogRead]) -> SegmentRead | None:
-        """Open the oldest segment that any of `reads` needs, for all of them that need it.
+        """Open the oldest segment in which one of `reads` starts, for all reads that start there.
 
-        Return None if no segment holds any of their entries.
+        Return None if no segment holds the first entry of any read.
         """
         self._check_usable()
         live = self._live
@@ -258,7 +259,7 @@ class WriteAheadLog:
 
     def supersede(self, number: int, logs: Mapping[GroupId, tuple[Entry, ...]]) -> bool:
         """Append the entries in `logs` again, so that the next sync deletes the segments up to
-        `number`.
+        `number`. The node uses this to replace a corrupt segment with the entries in its memory.
 
         Return False unless `logs` has exactly the uncompacted entries of each group. Raise
         NoSpaceLeft as ``append`` does.
@@ -298,13 +299,14 @@ class WriteAheadLog:
             self._syncing = False
 
     def probe(self) -> None:
-        """Make the next sync use the disk, even if the log has no new records."""
+        """Make the next sync write to the disk even without new records, to detect a hung disk."""
         self._must_probe = True
 
     def _probe(self) -> None:
         current = self._segments[-1]
         if self._end.offset < current.size_bytes:
-            # The byte is zero already. A copy-on-write file system needs space to write it again.
+            # This byte is already zero, so the write only gives the sync some work. It can fail on
+            # a full copy-on-write file system, which needs space even to overwrite.
             with contextlib.suppress(NoSpaceLeft):
                 current.file.write(self._end.offset, b"\0")
         current.file.sync()
@@ -430,7 +432,8 @@ class WriteAheadLog:
                 self._disk.remove(temporary)
             raise
         try:
-            # On a full disk, the file keeps a lower number, which only weakens the check.
+            # On a full disk, `extent` keeps a lower segment number. That only weakens the check for
+            # missing segments at startup.
             self._extent.write(self._durable_boot, number)
         except BaseException:
             made.file.close()
@@ -498,10 +501,10 @@ class WriteAheadLog:
 
     def _rewrite_old_entries(self) -> bool:
         """Copy the entries that pin the oldest segment to the end of the log, if they are a small
-        part of it. Return whether any were copied.
+        part of the log. Return whether any were copied.
 
-        Otherwise a group that cannot compact, for example without a quorum, would keep all later
-        segments on disk.
+        Without this, a group that cannot compact, for example because it has no quorum, would keep
+        all later segments on disk.
         """
         self._rewrite_did_not_fit = False
         groups, holding = self._stragglers()

@@ -233,7 +233,7 @@ class CallGuard:
             return Error(code=PERMISSION_DENIED, message=reason)
         if isinstance(required, NoLogin):
             return None  # `TlsPolicy` checks NODE_CERTIFICATE
-        # A node reads the status of others, also before it joins their cluster.
+        # A node certificate suffices for the status, which a node reads even before it is a member.
         node = caller.names.node if required == "status" or method in ETCD_HEALTH_METHODS else ""
         if node and not self._access.is_removed_node(node):
             return None
@@ -244,7 +244,7 @@ class CallGuard:
         error: Error | None
         if isinstance(identity, Error):
             error = identity
-            if node and not caller.token:  # a current member was admitted above
+            if node and not caller.token:  # a node that was not removed was admitted above
                 reason = f"the certificate is of node {node}, which was removed from this cluster"
                 error = Error(code=PERMISSION_DENIED, message=reason)
             user = caller.names.user

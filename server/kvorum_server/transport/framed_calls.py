@@ -37,7 +37,10 @@ cover the time to copy all other partitions.
 
 
 class FramedCall:
-    """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call."""
+    """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call.
+
+    `answered` is called before the first response. `recheck` authorizes the caller again.
+    """
 
     def __init__(
         self,
@@ -72,7 +75,7 @@ class FramedCall:
         self._stream.post(frame)
 
     def _report_accepted(self) -> None:
-        """Cancel the connection's timeout for the first request, at the first response."""
+        """Call `answered` once. A response shows that the handler has accepted the call."""
         if self._answered is not None:
             answered, self._answered = self._answered, None
             answered()
@@ -108,8 +111,8 @@ class FrameServer:
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> Stream:
         """Start serving a connection. `rest` holds the bytes received after `opening`."""
-        # The first frame is incomplete only if the call will be rejected, possibly because that
-        # frame exceeds MESSAGE_BYTES_MAX. The stream then needs the same limit.
+        # The first frame is incomplete only if the call must be rejected. One possible reason is a
+        # frame above MESSAGE_BYTES_MAX, which the stream rejects only if it gets that limit.
         is_complete = _is_complete(rest)
         if is_complete:
             connection.cancel_timeout()
@@ -134,8 +137,8 @@ class FrameServer:
             with contextlib.suppress(Aborted, StreamBroken):
                 if reason := connection.check_tls(opening.method):
                     await call.abort(Status.UNAUTHENTICATED, reason)
-                # An unknown method skips authorization, because a newer client relies on
-                # UNIMPLEMENTED to detect it.
+                # An unknown method skips authorization, because a newer client needs the status
+                # UNIMPLEMENTED to detect that this node lacks the method.
                 is_known = opening.method in self.handlers
                 if is_known and (error := self._authorize(opening.method, call.caller)):
                     await call.abort(status_of(error), error.message)
@@ -169,6 +172,7 @@ class FrameServer:
 
 
 def _unacknowledged_ms_max(method: str) -> int:
+    """Return the TCP_USER_TIMEOUT for a connection that calls `method`."""
     if method in BACKUP_METHODS:
         return 0  # the system's default, which keeps a paused reader while its host responds
     return UNACKNOWLEDGED_MS_MAX if method.startswith(PEER_SERVICE) else SLOW_READER_MS_MAX

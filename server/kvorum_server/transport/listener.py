@@ -126,7 +126,8 @@ class Listener:
         self.stop_accepting()
         for connection in list(self._connections):
             connection.drop()
-        # Cancelling a handshake that has just completed would close its transport silently.
+        # Wait for these tasks instead of cancelling them. Cancelling a handshake that has just
+        # completed closes its transport without notifying the protocol, whose `close` would hang.
         if self._opening:
             await asyncio.wait(self._opening)
         while self._tasks or self._ends:

@@ -10,7 +10,8 @@ from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX
 
 FILES_RESERVED = 400
 """The minimum number of file descriptors that incoming connections must leave free: 256 for
-RocksDB, and the rest for the write-ahead log, outgoing connections and closing connections.
+RocksDB, and the rest for the write-ahead log, outgoing connections and closing connections. Under a
+very low limit, only half of the descriptors are reserved.
 """
 PROBE_PORT_FILES_MAX = 512
 STREAMS_DEFAULT_MAX = 32_768

@@ -142,7 +142,7 @@ class ProtocolDetector(asyncio.Protocol):
     def _route_http(self) -> None:
         """Pass the connection to the HTTP/1.1 or HTTP/2 server, once its first bytes show which."""
         first = bytes(self._first)
-        if first.startswith(TLS_HANDSHAKE):  # with TLS enabled, the listener would handle it
+        if first.startswith(TLS_HANDSHAKE):  # TLS is off, or the listener would have handled it
             self._transport.write(ANSWER)  # a TLS client rejects this as an invalid handshake
             self._transport.close()
         elif first.startswith(HTTP_METHODS):

@@ -23,9 +23,11 @@ class RemoteCaller:
     """The names in the caller's certificate."""
     token: str = ""
     requires_leader: bool = False
-    """Whether the call has etcd's metadata ``hasleader``."""
+    """Whether the call has etcd's metadata ``hasleader``, and so must fail without a leader."""
     via: str = ""
-    """The address of the node that relays the call. ``address`` is then only for the audit log."""
+    """The address of the node that relays the call, or "". For a relayed call, ``address`` is the
+    client's address as that node reports it, and serves only the audit log.
+    """
 
     @property
     def host(self) -> str:

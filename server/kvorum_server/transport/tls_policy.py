@@ -23,7 +23,7 @@ class PlainHosts:
         self._reported: set[str] = set()
 
     def add(self, host: str) -> None:
-        """Report `host`, unless it was already reported."""
+        """Report `host`, unless it is among the up to HOSTS_REPORTED_MAX remembered hosts."""
         if host not in self._reported:
             if len(self._reported) >= HOSTS_REPORTED_MAX:
                 self._reported.clear()
@@ -40,6 +40,7 @@ class TlsPolicy:
     requires_certificate: bool = False
     plain_hosts: PlainHosts | None = None
     user_sans: tuple[SanPattern, ...] = ()
+    """The patterns of the option ``tls_user_san``, which find the user name in a certificate."""
     is_revoked: Callable[[str], bool] = lambda _: False
     """Whether the certificate with this serial number is revoked."""
     rejected: Callable[[RemoteCaller, str, str], object] = lambda caller, method, reason: None

@@ -1,7 +1,8 @@
 """Limits the memory of unauthenticated connections. This module performs no I/O.
 
 A connection is unauthenticated until a handler accepts a complete request for a method that is not
-public. A client's connection remains so if the descriptors for clients are used up.
+public. If the file descriptors for authenticated clients are used up, a client's connection is
+served but still counts as unauthenticated.
 
 At a limit, the oldest connection from the source (IPv4 address or IPv6 /64) with the most
 connections is closed. At the limit on buffered bytes, the largest connection from the source with
@@ -18,8 +19,9 @@ from dataclasses import dataclass
 from kvorum_server.transport.rejections import Limit, Rejections
 
 UNAUTHENTICATED_MAX = 256
-"""The number of file descriptors reserved for unauthenticated connections. It also limits the
-unauthenticated HTTP/1.1 connections, because the HTTP server has few slots.
+"""The number of file descriptors reserved for unauthenticated connections, unless that exceeds a
+quarter of the port's descriptors. The same number limits the unauthenticated HTTP/1.1 connections,
+because the HTTP server accepts only a few connections.
 """
 UNAUTHENTICATED_BYTES_MAX = 64 << 20
 """The limit on the buffered bytes of first requests."""
@@ -81,6 +83,9 @@ class UnauthenticatedConnections:
     """Limits the memory of unauthenticated connections, and the file descriptors of all.
 
     Methods that return connections have evicted them at a limit. The caller must close them.
+
+    The limit on the connections' total overhead is sized for `clients_max` TLS connections, or for
+    ``TLS_CONNECTIONS_MIN`` if that is more.
     """
 
     def __init__(

@@ -23,6 +23,7 @@ INFLATION_FACTOR_MAX: Final = 1032
 """The highest possible ratio of decompressed size to compressed size in the deflate format."""
 
 SMALL_REPLY_BYTES: Final = 16 << 10
+"""A reply above this size is *large*, and must also pass ``ReplyBudget.admits_large_reply``."""
 
 
 class PendingRequest(Protocol):
@@ -87,7 +88,7 @@ class ReplyBudget:
 
     ``limit`` applies to the unsent bytes of all HTTP/2 connections together:
 
-    - At the limit, large responses and stream messages must wait until memory is freed.
+    - At the limit, large replies must wait until memory is freed, except for a small reserve.
     - Above twice the limit, the server closes the connection that has the most unsent bytes.
 
     `bytes_max` is the node's memory for unsent replies in all protocols. ``limit`` is at most half
@@ -109,7 +110,7 @@ class ReplyBudget:
 
     @property
     def is_full(self) -> bool:
-        """Whether large replies must wait."""
+        """Whether the unsent bytes have reached ``limit``."""
         return self.unsent_bytes >= self.limit
 
     @property
@@ -130,5 +131,6 @@ class ReplyBudget:
 
     def is_within_share(self, connection_bytes: int) -> bool:
         """Return whether `connection_bytes` of unsent replies are below a connection's share."""
+        # The extra share is for a connection that has no backlog yet.
         share = self.limit // (self.backlogged_connections + 1)
         return connection_bytes < min(share, self._connection_bytes_max)

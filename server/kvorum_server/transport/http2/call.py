@@ -103,11 +103,13 @@ class Call:
         """Authorizes the call again, and ends it on failure."""
         self.counts: CallCounts | None = None
         self.is_rejected = False
-        """Whether the handler discards the request message."""
+        """Whether authorization has failed, so that the handler discards the request message."""
         self.kind = UNARY
         """How the request is delivered: UNARY, UNARY_OPEN, STREAMING or PLAIN."""
         self.deadline = NEVER
+        """The monotonic time at which the client's ``grpc-timeout`` expires."""
         self.encoding = b""
+        """The request's ``grpc-encoding`` header."""
         self.pinned_bytes = 0
         """The memory besides the receive buffer that counts against the ``RequestBudget``, such as
         a request that the handler still holds.
@@ -117,6 +119,7 @@ class Call:
         self.has_request = False
         """Whether a message has been delivered to the handler."""
         self.received_at = context.now
+        """When the timeout for the rest of an incomplete request was last restarted."""
         self._buffer: bytearray | None = None
         self._held_bytes = 0
         """The memory that :meth:`account` has last reported."""
@@ -218,7 +221,8 @@ class Call:
 
     def _pass_to_handler(self, message: bytes) -> None:
         # The caller may have lost its access since the headers, so a late message needs a recheck.
-        # A call holds memory only if its message did not arrive together with its headers.
+        # Held memory reveals such a message, because the connection accounts for every call whose
+        # message did not arrive together with its headers.
         is_late = self._held_bytes > 0 and not self.has_request
         self.has_request = True
         if self.counts is not None:

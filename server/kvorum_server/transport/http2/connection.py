@@ -206,6 +206,7 @@ class Http2Connection:
         """
         outbox = self.outbox
         self._is_transport_full = buffered_bytes > 0
+        # A finished call uses memory until its stream closes, even if its response has no body.
         overhead = CALL_BYTES * self._context.unsent_responses
         outbox.flushed(self._engine.queued_body_size() + buffered_bytes + overhead)
         if not outbox.unsent_bytes:
@@ -238,7 +239,8 @@ class Http2Connection:
             self._end_stalled_calls()
 
     def _end_overdue_calls(self, now: float) -> None:
-        # `_queue_follow_ups` drops the calls whose response is still unsent, so list them again.
+        # `_queue_follow_ups` empties `half_open`, but cannot reset a call whose response is still
+        # unsent. List those calls again for another attempt.
         self._context.half_open.clear()
         for call in self._calls.values():
             if call.is_over:
@@ -279,7 +281,7 @@ class Http2Connection:
     # --- Shutdown ---
 
     def begin_shutdown(self) -> None:
-        """Send a GOAWAY that asks the client to start no more calls, and then a PING. Its
+        """Send a GOAWAY that asks the client to start no more calls, and then a PING. The PING's
         acknowledgement proves that all of the client's calls have arrived.
         """
         if not (self.is_closed or self._has_sent_notice):

@@ -39,7 +39,9 @@ ENHANCE_YOUR_CALM: Final = 0xB
 """gRPC clients report a stream that is reset with this code as RESOURCE_EXHAUSTED."""
 
 HEADER_BYTES_MAX: Final = 64 << 10
-"""Enough for a URL with two percent-encoded keys of 8 KiB. libnghttp2 decodes no longer field."""
+"""Enough for a URL with two percent-encoded keys of 8 KiB. This is also the largest header field
+that libnghttp2 can decode.
+"""
 STREAM_WINDOW_BYTES: Final = 4 << 20
 CONNECTION_WINDOW_BYTES: Final = 16 << 20
 FRAME_BYTES_MAX: Final = 64 << 10
@@ -49,12 +51,13 @@ def start_engine(streams_max: int) -> Engine:
     """Return the engine of a new connection that allows `streams_max` concurrent calls."""
     # A client may cancel all of its calls together, and does so whenever their deadlines expire.
     # The default rate limits would treat that as an attack.
-    cancellations = (4 * streams_max, streams_max)
+    cancellations = (4 * streams_max, streams_max)  # the burst and rate of a token bucket
     engine = Engine(
         Role.SERVER,
         Configuration(
             auto_window_update=False,
-            # The engine closes the connection at its limit, so the server enforces a lower one.
+            # At this limit, the engine closes the whole connection. The router enforces the lower
+            # HEADER_BYTES_MAX, so that only the one call fails.
             max_inbound_header_list_size=2 * HEADER_BYTES_MAX,
             stream_reset_rate_limit=cancellations,
             glitch_rate_limit=cancellations,

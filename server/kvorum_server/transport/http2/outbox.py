@@ -82,8 +82,8 @@ class Outbox:
     def has_headroom(self) -> bool:
         """Return whether the limits allow another small response.
 
-        The connection's share is doubled for it, so that streaming calls that fill the normal share
-        do not block small responses.
+        A small response may use twice the connection's share, so that it is not blocked by
+        streaming calls that fill the normal share.
         """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
@@ -129,7 +129,7 @@ class Outbox:
             self._stalled_bytes -= self._stalled.pop(stream_id, 0)
             self._unread_checks.pop(stream_id, None)
         elif stream_id in self._stalled:
-            # The total of a stalled stream must not exceed what is still queued.
+            # The stream stays stalled, but `increment` of its queued bytes can now be sent.
             released = min(increment, self._stalled[stream_id])
             self._stalled[stream_id] -= released
             self._stalled_bytes -= released

@@ -201,7 +201,9 @@ class Router:
         authorization = Authorization(
             method.bind(caller), method.kind, pinned_bytes, recheck, method.counts
         )
-        if not isinstance(required, str):  # the use of a capability is audited for each call
+        # A string is a capability. That decision is not cached, because `authorize` must audit each
+        # use of some capabilities.
+        if not isinstance(required, str):
             if len(self._authorizations) >= AUTHORIZATIONS_MAX:
                 self._authorizations.clear()
             self._authorizations[key] = authorization

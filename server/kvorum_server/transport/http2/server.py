@@ -61,13 +61,15 @@ class Http2Server:
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> "Http2Protocol":
         """Start serving `transport`. `first` holds the bytes that were already received."""
-        # gRPC clients keep unused connections, and reopen closed ones. Pings detect dead clients.
+        # A timeout for the first request is useless here, because gRPC clients keep unused
+        # connections and would just reconnect. Pings detect dead clients instead.
         connection.cancel_timeout()
         protocol = Http2Protocol(self, connection, transport)
         transport.set_protocol(protocol)
         transport.set_write_buffer_limits(high=WRITE_BYTES_MAX)
         if self._is_stopping:
-            # Without a SETTINGS frame, clients count the connection as failed and try elsewhere.
+            # Abort before the SETTINGS frame is sent. The client then counts the connection attempt
+            # as failed, and tries another node.
             transport.abort()
             return protocol
         self._protocols[protocol] = None
@@ -159,8 +161,9 @@ class Http2Protocol(asyncio.Protocol):
             self._loop.call_soon(self._resume_reading)
         self.flush()
         if was_full and not self._transport.is_closing():
-            # Every request, even a ping, adds to the output. One read is allowed whenever the
-            # transport drains, so that a long download does not hide cancellations and pings.
+            # Stop reading while the write buffer is full, because every request, even a ping, adds
+            # to the output. `resume_writing` allows another read whenever the buffer drains, so
+            # cancellations and pings are still read during a long download.
             self._transport.pause_reading()
 
     def _resume_reading(self) -> None:

@@ -144,7 +144,7 @@ class TaskCall:
 
     def can_send(self, size: int) -> bool:
         """Return whether the limits on unsent data allow a message of `size` bytes."""
-        # The single response of such a call may exceed the connection's share if it is small.
+        # A stepped unary call has one response. If small, it may exceed the connection's share.
         if self._is_stepped and self.call.kind == UNARY and self.call.can_respond(size):
             return True
         return self.call.can_send(size)
@@ -189,7 +189,8 @@ class TaskCall:
             self.call.pause_reading()
         else:
             self._has_ended = True
-        # The handler of a stepped unary call applies its own limit immediately.
+        # The message of a stepped unary call is not pinned, because its handler starts immediately
+        # and applies its own limit.
         is_admitted = self._is_stepped and self.call.kind == UNARY
         if len(message) > UNCOUNTED_MESSAGE_BYTES and not is_admitted:
             self.call.pin(len(message))
@@ -207,7 +208,7 @@ class TaskCall:
 
     def cancelled(self) -> None:
         """Cancel the task that serves this call, if that task has started."""
-        task, self._task = self._task, None  # its traceback would form a cycle with this call
+        task, self._task = self._task, None  # the task's traceback would refer back to this call
         if task is not None:
             task.cancel()
 
