@@ -10,7 +10,8 @@ Some methods accept either an async object or its twin as an argument, for examp
 twin runs in the calling thread, not in the event loop.
 
 A forked child never runs its parent's async objects, which another thread may have left half
-updated. Instead, a twin repeats the call that created it, and forwards to that copy.
+updated. Instead, an inherited twin creates a copy of itself by repeating the call that created it,
+and forwards all calls to that copy.
 """
 
 import asyncio
@@ -134,7 +135,7 @@ Twin = Callable[[B, LoopThread], W]
 
 def _for_loop(argument: object) -> object:
     """Wrap a callback so that it runs in the calling thread. Return other arguments unchanged."""
-    # A lock is callable because it is a decorator, but it is not a callback.
+    # A lock, recognized by `fence`, is callable because it is a decorator, but is not a callback.
     if callable(argument) and not hasattr(type(argument), "fence"):
         return in_caller(argument)
     return argument
@@ -202,7 +203,8 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
         pending = None
-        if self._active is not None:  # no call before `try`: a signal could interrupt it
+        # Call no function before `try`, because a signal handler can raise after any call.
+        if self._active is not None:
             self = self._active
         try:
             if self._release_inherited():
@@ -326,7 +328,7 @@ class _Block:
     def __init__(self, twin: object) -> None:
         self.twin_id = id(twin)
         self.process = None if isinstance(twin, Reopening) else current_process()
-        """The only process that may exit the block, if there is one."""
+        """The only process that may exit the block. None for a view, which a child may exit too."""
         self.has_entered = False
         self.has_left = False
         self.dropped: weakref.ref[Any] | None = None
@@ -374,7 +376,7 @@ class _Exit:
     """
 
     def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:
-        if twin is None:
+        if twin is None:  # looked up on the class, as `ExitStack` does
             return _exit_without_with
         # A `with` statement looks up `__exit__`, which runs this code, just before `__enter__`.
         block = _entering.block = _Block(twin)

@@ -94,7 +94,8 @@ class Client(Blocking[AsyncClient]):
 
     def _wrap(self, client: AsyncClient) -> None:
         client._recipes = RecipeClient(client._caller)  # threads must not race to create it
-        # A fork during an import in the loop's thread would leave the module locked in the child.
+        # Import now, not later in the loop's thread. If another thread forked during that import,
+        # the module would stay locked in the child.
         if client._caller.dispatcher.directory.names:
             importlib.import_module("kvorum_proto.net.lookup").import_dependencies()
         Blocking.__init__(

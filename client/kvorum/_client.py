@@ -160,6 +160,7 @@ class AsyncClient(
         assert item.mod_revision == done.revision
     """
 
+    # Subclasses replace these, for example to silence the log or to ignore the variables.
     _environment = Environment()
     _variables: Mapping[str, str] = os.environ
 
@@ -268,7 +269,7 @@ class AsyncClient(
             await kv.close()
         """
         self._caller.connections.check_loop()
-        if "_recipes" in vars(self):  # it is created on first use
+        if "_recipes" in vars(self):  # `_recipes` is created on first use
             self._recipes.leases.close()
         try:
             await self._caller.connections.close()

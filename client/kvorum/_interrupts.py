@@ -29,7 +29,8 @@ def is_interrupt(error: BaseException) -> bool:
             return True
         if isinstance(current, ExceptionGroup):
             related += current.exceptions
-        # An interrupt that an outer frame has caught does not count: this code is its cleanup.
+        # Follow only the earlier errors that were caught in `frames`. If an outer frame has caught
+        # an interrupt, the application has seen it, and the failed code was only cleaning up.
         for earlier in (current.__context__, current.__cause__):
             if earlier is None or earlier.__traceback__ is None:
                 continue

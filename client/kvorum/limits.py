@@ -75,7 +75,8 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
         """Yield the client for calls on the key `stored`, or on all partitions if it is None."""
         client = self.client._local()
         breaker = self._breaker
-        if breaker.client is not client._original:  # the probes do not run in a forked child
+        # A forked child needs a new breaker, because the parent's probes do not run in the child.
+        if breaker.client is not client._original:
             breaker = CircuitBreaker(client._original, _PROBE_PREFIX)
             self._breaker = breaker
         breaker.check(stored)
@@ -195,6 +196,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
         """Return the count and the remaining seconds of the previous and the current window."""
         previous, current, remaining = _sliding_windows(key, expiry)
         count = self._count(previous)
+        # The current window still counts during the next one, so it remains for `expiry` longer.
         return count, remaining if count else 0.0, self._count(current), remaining + expiry
 
     def clear_sliding_window(self, key: str, expiry: int) -> None:

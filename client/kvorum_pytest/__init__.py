@@ -39,7 +39,8 @@ class _Redirect:
         from kvorum.testing._clients import probe_client
         from kvorum.testing._redirect import redirect_clients, redirect_new_clients
 
-        # Exit handlers run in reverse order, so the node outlives those of the application.
+        # Exit handlers run in reverse order. This one is registered before the application's, so
+        # they can still use the node.
         until_exit = ExitStack()
         atexit.register(until_exit.close)
         try:

@@ -183,7 +183,7 @@ async def _run_with_restarts(
 
     For example, a node that reads corrupt data stops, and another one takes over its groups.
     """
-    # A compressing wrapper claims to be seekable, but cannot seek backwards.
+    # `seekable` is not enough: a compressing wrapper returns True, but cannot seek backwards.
     plain = io.FileIO | io.BufferedWriter | io.BufferedRandom | io.BytesIO
     if isinstance(file, plain) and file.seekable():
         start = file.tell()

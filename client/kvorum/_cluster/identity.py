@@ -43,6 +43,7 @@ class IdentityMethods(KeyValue):
         caller.connections.pump()  # raises if the client is closed
         query = WhoAmIRequest()
         login = caller.environment.login
+        # While auth is disabled, a login returns no token, so the node verifies the password here.
         if login is not None and login.password is not None:
             query.login.user, query.login.password = login.user, login.password
         rounds = 0

@@ -216,7 +216,7 @@ def _of_undo(nodes: list[NodeStatus]) -> Iterator[Problem]:
         return
     node, group = min(short, key=lambda pair: pair[1].undo_reach_seconds)
     age = describe_remaining(group.undo_age_seconds)
-    size_bytes = sum(map(_undo_bytes_needed, node.groups))  # they share the node's budget
+    size_bytes = sum(map(_undo_bytes_needed, node.groups))  # the groups share one budget
     yield Problem(
         "warning",
         f"undo reaches back only {describe_remaining(group.undo_reach_seconds)} instead of {age}, "

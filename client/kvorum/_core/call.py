@@ -109,7 +109,9 @@ class Call:
         self.timeout = timeout
         self.carriers: tuple[Link, ...] = ()
         self.sent_at = 0.0
+        """When the latest attempt was sent."""
         self.queued = False
+        """Whether the call is in a queue of its route."""
         self.attempts = 0
         """The number of delayed retries so far, which determines the next delay."""
         self.rejection: wire.Error | None = None
@@ -295,7 +297,8 @@ def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> K
     rejection = call.rejection
     if rejection is not None:
         error = from_wire(rejection)
-        # No node that holds the group was reachable, which is not the caller's error.
+        # `WrongGroup` is an `InvalidRequest`, but here it only means that no node with a replica of
+        # the group was reachable.
         kind = Unavailable if isinstance(error, WrongGroup) else type(error)
         return kind(
             f"{name} was rejected until its deadline of {seconds}: {error} ({circumstances})"

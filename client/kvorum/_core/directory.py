@@ -65,6 +65,7 @@ class Directory:
         self._priorities: dict[str, int] = {}
         """The DNS priority of each resolved address."""
         self.members: set[str] = set()
+        """The addresses of the members, according to the hellos with the newest partition table."""
         self._may_forget = False
         """Whether a new member list or DNS result may have made an address obsolete."""
         self._jitter = jitter
@@ -74,7 +75,7 @@ class Directory:
         self._holders: dict[int, tuple[str, ...]] = {}
         """By group: the addresses of its replicas."""
         self.level = 0
-        """The highest feature level that any node has reported."""
+        """The highest feature level that any node has reported, or 0 if it is unknown."""
         self._catalog_index = -1
         """The catalog's log index at which the newest partition table was read."""
         self.has_costly_dials = False
@@ -116,7 +117,7 @@ class Directory:
         self.names.reset()
 
     def end_dead_streams(self, now: float) -> None:
-        """Close connections that have pending requests but have received nothing for too long."""
+        """Set `unwanted` on each link that has been suspect and silent for too long."""
         for link in self._links.values():
             link.unwanted |= link.is_dead(now)
 
@@ -234,6 +235,7 @@ class Directory:
             return []
         if not self.is_reachable:
             return [REPLACED] if any(link.state is LinkState.FOREIGN for link in links) else []
+        # Only an endpoint such as a load balancer is connected, so the client depends on relays.
         needs_relay = len(members) > 1 and 0 < self.level < RELAY_LEVEL
         return [LEVEL_TOO_LOW] if needs_relay else []
 
@@ -300,6 +302,7 @@ class Directory:
         """Start the next search of `route` at a random node other than that of `lost`.
 
         All clients lose a failed leader together, and would otherwise dial the same node first.
+        That matters only if `has_costly_dials` is set.
         """
         links = self._links.values()
         positions = [position for position, link in enumerate(links) if link is not lost]

@@ -100,6 +100,7 @@ class Dispatcher:
         self.cluster_id = cluster_id
         self.table: RoutingTable | None = None
         self.table_type: Callable[[PartitionTable], RoutingTable] = RoutingTable
+        """Creates `table`. A client with a namespace replaces it."""
         self.contact = self.route(CONTACT_GROUP, any_replica=True)
         self.contact.is_spread = False  # try endpoints one by one; one hello is enough
 
@@ -151,8 +152,9 @@ class Dispatcher:
         return min(wake, self._sweep_during_search() if is_searching else self._next_sweep)
 
     def _sweep_during_search(self) -> float:
-        """Return the time of the next sweep. It is later if all calls wait for slow connections,
-        because the sweeps of many clients would take CPU time from their handshakes.
+        """Return the time of the next sweep. It is postponed if all calls wait for connections that
+        open slowly, because the sweeps of many clients would compete with the handshakes for CPU
+        time.
         """
         calls = self.pending.calls
         due = self._next_sweep
@@ -182,7 +184,7 @@ class Dispatcher:
         call.route.enqueue(call)
 
     def allow_request_bytes(self, size: int) -> None:
-        """Raise the limit on the size of a request to `size`, or as far as possible."""
+        """Raise the limit on the size of a request to `size`, at most `REQUEST_BYTES_CEILING`."""
         self.request_bytes_max = min(max(self.request_bytes_max, size), REQUEST_BYTES_CEILING)
 
     def give_up(self, call: Request) -> None:
@@ -240,8 +242,9 @@ class Dispatcher:
         if self.table is None:
             return "is not part of a complete cluster yet"
         named = self.directory.learn(hello)
+        # Closing the link loses no node, because `learn` has stored the address of every member.
         if mismatch := self.directory.identity_mismatch(link, hello):
-            return mismatch  # its hello has supplied all addresses, including its own
+            return mismatch
         link.become_ready(now)
         self._log.info("connected to %s", link.address)
         for call in self.contact.queries:
@@ -306,7 +309,7 @@ class Dispatcher:
             self.directory.learn(frame.hello)
         in_flight = link.in_flight
         live = self.pending.calls
-        for replies in frame.replies[:]:
+        for replies in frame.replies[:]:  # slicing a repeated field is faster than iterating it
             numbers, results = replies.ids[:], replies.results[:]
             if len(numbers) != len(results):
                 raise ProtocolViolation(
@@ -572,7 +575,7 @@ class Dispatcher:
         return True
 
     def _rejected_by_node(self, call: Request, link: Link, error: wire.Error) -> bool:
-        """Handle a node's `error` that it cannot serve the group, and return whether to resend
+        """Handle an `error` from a node that cannot serve the group. Return whether to resend
         `call`.
 
         A write that may have been applied fails, unless a duplicate is detectable or harmless.
@@ -600,7 +603,8 @@ class Dispatcher:
             return
         if target.state is LinkState.OPENING:
             if route.has_work() and now - target.changed_at > PROBE_SECONDS:
-                # Other nodes would probably name the same leader again. `opened` ends the delay.
+                # Delay the search if the connection opens very slowly, because other nodes would
+                # probably name the same leader again. `opened` ends the delay.
                 route.search(now + target.overload_delay(now))
             return
         probe_lost = not route.trusted and 0.0 < route.probe_sent_at < now - PROBE_SECONDS
@@ -635,7 +639,8 @@ def _hides_outcome(call: Request, error: wire.Error) -> bool:
     if error.code == wire.LEASE_NOT_FOUND:
         # Without a session, the retry of a successful revocation gets this error.
         return call.session is None and call.arm == "lease_revoke"
-    # Sessions do not store these errors. For example, the user may have just lost the permission.
+    # Sessions do not store these errors, so a retry can get one although an earlier copy was
+    # applied. For example, the user may have lost the permission in between.
     return error.code in (wire.LIMIT_EXCEEDED, wire.REQUEST_IDS_FULL, wire.PERMISSION_DENIED)
 
 
@@ -645,7 +650,9 @@ def _is_session_full(call: Request, error: wire.Error) -> bool:
 
 
 def _may_release_sequence(call: Request, error: wire.Error) -> bool:
-    """Return whether `call` was delayed because key expiry lags, and cannot have been applied."""
+    """Return whether `call` cannot have been applied, and was rejected because keys with a TTL are
+    written faster than they expire.
+    """
     return (
         error.rule == EXPIRY_LAG
         and isinstance(call, CommandCall)
@@ -667,5 +674,5 @@ def _is_optimistic(call: Request) -> bool:
 def _silence_max(route: Route) -> float:
     """Return the seconds without a response after which the target of `route` is suspect."""
     round_trip = 0.0 if route.target is None else route.target.round_trip
-    # The first request to a node may wait for a commit, which crosses the network as well.
+    # A probe can be a write. Its commit then costs a second round trip, between the nodes.
     return SILENCE_SECONDS + round_trip if route.trusted else PROBE_SECONDS + 2 * round_trip

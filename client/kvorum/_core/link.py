@@ -29,8 +29,8 @@ DEAD_STREAM_SECONDS = 3.0
 without an error, for example after a fork.
 """
 DEAD_STREAM_SECONDS_MAX = 24.0
-"""`DEAD_STREAM_SECONDS` doubles up to this limit while new connections are silent too. A slow write
-could otherwise never complete.
+"""`DEAD_STREAM_SECONDS` doubles up to this limit while new connections are silent too. A write that
+is slower than a fixed limit would lose its connection in every attempt.
 """
 AVOID_SUSPECT_SECONDS = 1.0
 """How long other nodes are preferred to one that has stopped responding."""
@@ -85,6 +85,7 @@ class Link:
         self.failures = 0
         """The connections that have ended or failed to open since the last hello."""
         self.received_at = self.silent_since = 0.0
+        """When the node last sent a message, and the time from which `dead_seconds` is counted."""
         self.dead_seconds = DEAD_STREAM_SECONDS
         """How long the link may be suspect and silent before it is closed."""
         self.round_trip = 0.0
@@ -116,8 +117,8 @@ class Link:
         if self.received_at - self.changed_at > DEAD_STREAM_SECONDS_MAX:
             self.dead_seconds = DEAD_STREAM_SECONDS
         if not self.suspect:
-            # An idle connection is not a silent one. Replacing it after one slow response would
-            # add TLS handshakes to a busy node.
+            # Do not count the time for which the connection was idle. Otherwise one slow response
+            # would make the client reconnect, which adds a TLS handshake to a busy node.
             self.silent_since = max(self.received_at, now - SILENCE_SECONDS)
         self.suspect = True
         self.avoided_until = now + AVOID_SUSPECT_SECONDS

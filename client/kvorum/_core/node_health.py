@@ -1,11 +1,11 @@
 """Outlier ejection for requests that any replica can serve.
 
 A node that fails is ejected: it gets no such requests for a period that doubles with each failure,
-up to `EJECTION_SECONDS_MAX`. It then gets one probe. A response restores the node, and no response
-counts as another failure. The period is reset after the node has been healthy for
+up to `EJECTION_SECONDS_MAX`. It then gets one probe. A response restores the node. A probe without
+a response counts as another failure. The period is reset after the node has been healthy for
 `EJECTION_RESET_SECONDS`.
 
-This does not apply to requests that only a leader can serve.
+Ejection does not affect requests that only a leader can serve.
 """
 
 EJECTION_SECONDS_MIN, EJECTION_SECONDS_MAX = 0.25, 10.0

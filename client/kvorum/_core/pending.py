@@ -54,8 +54,8 @@ class PendingCalls:
         if call.promise.done():
             return
         call.promise.set_exception(error)
-        # A queue or a connection can keep the call until an outage ends. The error's traceback
-        # would keep the caller's variables alive, including the client.
+        # A queue or a connection can keep the call until an outage ends. The promise holds the
+        # error, whose traceback would keep the caller's variables alive, including the client.
         call.drop_promise()
         route = call.route
         if call is route.opening:

@@ -77,6 +77,7 @@ class Route:
         self.probe_sent_at = 0.0
         """When the target last got a request; 0 if it has got none, or has rejected one since."""
         self.targeted_at = 0.0
+        """When the latest target was chosen, or 0 if the route has never had one."""
         self.responded_at = 0.0
         self.search_at = 0.0
         """The earliest time at which to choose the next target."""
@@ -86,7 +87,7 @@ class Route:
         self.steps = 0
         """The number of nodes tried since one last served this group."""
         self.term = self.revision = self.commit = 0
-        """The term, revision and commit index in the group's latest response."""
+        """The term, revision and commit index in the group's latest response, for the etcd API."""
         self.log_time = 0
         self.log_time_received_at = NEVER
         self.is_spread = False
@@ -166,13 +167,14 @@ class Route:
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
-        """Store `log_time` for `log_time_at`, if `link` leads to the presumed leader."""
+        """Store `log_time` for `log_time_at`, if `link` is the target."""
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now
 
     def log_time_at(self, now: float) -> int | None:
-        """Estimate the leader's log time at `now`, or return None without a recent report. A
-        previous leader's report is useless, because a new leader resumes from the last entry.
+        """Estimate the leader's log time at `now`, or return None without a recent report from the
+        target. A previous leader's report is useless, because a new leader continues the log time
+        from the timestamp of the last entry.
         """
         elapsed = now - self.log_time_received_at
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None

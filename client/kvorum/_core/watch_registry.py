@@ -36,7 +36,7 @@ from kvorum_proto.kv_pb2 import (
 )
 
 FEEDS_MAX = 10_000
-"""The limit per client. Nodes enforce the same limit on each stream."""
+"""The limit per client. It equals the default of `client_watches_max`, the limit per stream."""
 FEEDS_PER_STREAM = 100
 """The feeds that one node serves before the client uses another node. A stream costs more than a
 feed, so streams are filled first. With load balancing, the number is 1.
@@ -120,7 +120,8 @@ class WatchRegistry:
 
     def record_wait(self, reader: Reader, now: float) -> None:
         """Record that a lock or another recipe waits for the new watch `reader`."""
-        # Rare waits stay spread over the nodes, so that a failover breaks fewer connections.
+        # Only frequent waits prefer the leader. The other watches stay spread over the nodes, so
+        # that the failure of a leader breaks fewer connections.
         reader.is_urgent = now < self._urgent_until
         self._urgent_until = now + FREQUENT_WAIT_SECONDS
 
@@ -312,7 +313,7 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Do nothing. Watches have no deadlines, and a silent node is probed first."""
+        """Do nothing. Watches have no deadlines, and `tick` probes a stream before it closes it."""
 
     def _deliver(self, feed: Feed, messages: Sequence[WatchEvent]) -> None:
         reader = feed.reader

@@ -1,7 +1,7 @@
 """Send requests to the cluster and wait for the responses. The client's methods build on this.
 
-Cancelling a task stops the retries of its request. A later write lets the cluster discard the
-result that it may have stored for a cancelled one.
+Cancelling a task stops the retries of its request. The cluster may have stored the result of a
+cancelled write. A later write of the session acknowledges that result, so it can be discarded.
 """
 
 import asyncio
@@ -35,8 +35,8 @@ equals the default limit of a node on requests in flight, `pending_commands_max`
 
 BACK_OFF_SECONDS = 0.002
 BACK_OFF_DOUBLINGS_MAX = 8
-"""How often the delay after a conflict can double. It starts short, so that an occasional conflict
-is cheap, and reaches half a second, which spreads out many clients.
+"""How often the delay after a conflict can double. The first delay is short, so that an occasional
+conflict is cheap. The longest is half a second, which spreads out many clients.
 """
 
 K = TypeVar("K")
@@ -112,7 +112,8 @@ class Caller:
         staleness_ms_max: int | None = None,
     ) -> dict[int, int]:
         """Return the current revision of each of `groups`, including every acknowledged write to
-        the range. The range is read, so that committed transactions are applied first.
+        the range. This reads the range, because a read waits until the transactions that have
+        locked its keys are applied.
 
         With `staleness_ms_max`, any replica within that bound may respond instead.
         """
@@ -157,7 +158,7 @@ class Caller:
     def start_urgent(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
-        """Queue an idempotent command, such as a lease renewal, ahead of all other requests."""
+        """Queue an idempotent command, such as a lease renewal, ahead of the other commands."""
         return self._start(route, batch, decoder, timeout, idempotent=True, urgent=True)
 
     def _start(

@@ -107,6 +107,7 @@ class DirectStream(Protocol):
     """
 
     is_full: bool
+    """Whether the send buffer is full, so that further frames should wait for `write`."""
 
     def post(self, frame: bytes, /) -> None:
         """Send a frame, ignoring backpressure. Raise `StreamBroken` if the stream has ended."""
@@ -176,7 +177,7 @@ def explain(broken: StreamBroken) -> str:
 
 
 class PinnedEndpoint(str):
-    """An endpoint whose calls must reach the address `member`, even if it is a load balancer."""
+    """An endpoint, possibly a load balancer, whose calls are relayed to the address `member`."""
 
     member: str
 

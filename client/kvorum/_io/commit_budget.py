@@ -24,7 +24,7 @@ class CommitBudget:
             return self.deadline
         # Leave time for the whole commit: one that is cut off by the deadline ends in
         # `UnknownOutcome`, which is worse than reporting that the previous attempt was rejected.
-        # The factor allows for a measured commit that was rejected in the first of its two rounds.
+        # The measured time is tripled, because it may cover only the first of two rounds.
         needed = max(3 * self._commit_seconds, COMMIT_SHARE_MIN * self._timeout)
         return self.deadline - min(needed, COMMIT_SHARE_MAX * self._timeout)
 

@@ -1,8 +1,9 @@
 """Support for gevent and eventlet, which replace threads with greenlets.
 
-The client's event loop needs an operating-system thread. In a greenlet, it would be visible to all
-other greenlets, and would stop renewing leases during a blocking C call. An application can apply
-the patches at any time, so nothing here caches whether it has.
+The client's event loop needs an operating-system thread. If it ran in a greenlet, all other
+greenlets of that thread would see it as their running loop, and it would stop renewing leases
+during a blocking C call. An application can apply the patches at any time, so nothing here caches
+whether it has.
 """
 
 import importlib
@@ -26,7 +27,7 @@ def _library() -> Any:
     """Return the package that has patched the standard library, or None."""
     if "gevent" not in sys.modules and "eventlet" not in sys.modules:
         return None
-    # Another thread may be in the middle of importing these modules.
+    # The attributes can be missing, because another thread may still be importing these modules.
     if getattr(sys.modules.get("gevent.monkey"), "saved", None):
         return sys.modules["gevent"]
     if getattr(sys.modules.get("eventlet.patcher"), "already_patched", None):
@@ -49,7 +50,9 @@ start_thread: Callable[..., int] = unpatched("_thread", "start_new_thread")
 
 
 def has_green_threads() -> bool:
-    """Return whether `threading.Thread` starts a greenlet. gRPC's poller would never yield."""
+    """Return whether `threading.Thread` starts a greenlet. gRPC cannot run then, because its
+    polling thread would never yield to the other greenlets.
+    """
     return _library() is not None and threading.get_ident() != thread_id()
 
 
@@ -77,7 +80,7 @@ def create_hub() -> None:
 
 def clean_up_thread() -> None:
     """Free what libraries have created for a thread of `start_thread` that is about to end."""
-    # Before Python 3.13, `threading` lists a foreign thread forever after it has logged.
+    # Logging registers the thread with `threading`, which never removes it before Python 3.13.
     getattr(threading, "_active", {}).pop(threading.get_ident(), None)
     if (library := _library()) is not None and library.__name__ == "gevent":
         library.get_hub().destroy()

@@ -55,6 +55,7 @@ can verify a few passwords in this time.
 RENEWAL_SECONDS_MIN = 1.0
 """A token is not renewed in the background if the renewal would be due sooner than this."""
 RENEWAL_ADDRESSES_MAX = 7
+"""How many of the most recently dialled addresses a renewal of the token tries."""
 
 DialPlain = Callable[[str, str], Awaitable[Dialled]]
 
@@ -77,7 +78,9 @@ class Login:
         self._password_file = password_file
         self._token = token
         self._ends_at = float("inf") if token else 0.0
-        """When the token expires, in `boot_time`. The application's own token is never replaced."""
+        """When the token expires, in `boot_time`. It is 0 if a login is needed, and infinite for a
+        token that the application supplied, which is never replaced.
+        """
         self._expects_token = password is not None
         """Whether a login is expected to return a token. False if the client has no password, or if
         the last login showed that the node issues no tokens.

@@ -1,8 +1,8 @@
 """The event loop of a blocking client, and the operating-system thread that runs it.
 
 Nothing here refers to the blocking objects, so that they can be garbage collected. Work reaches the
-loop through a private queue and socket, because `call_soon_threadsafe` would swallow a
-`TimeoutError` that a signal handler raises.
+loop through a private queue and socket, because `call_soon_threadsafe` ignores any `OSError` while
+it wakes the loop. That would include a `TimeoutError` that a signal handler raises.
 """
 
 import _socket
@@ -45,13 +45,14 @@ def _selector() -> selectors.BaseSelector:
 
 
 class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `add_reader`
-    """An event loop that works with a frozen `time.monotonic` and with patched threads."""
+    """An event loop that works even if `time.monotonic` is frozen or threads are patched."""
 
     def time(self) -> float:
         return boot_time()
 
     def call_at(self, *args: Any, context: Context | None = None) -> asyncio.TimerHandle:  # type: ignore[override]
-        # Even a cancelled timer would retain the caller's variables, which may refer to the client.
+        # Use an empty context by default. Even a cancelled timer would retain the caller's context
+        # variables, which may refer to the client.
         return super().call_at(*args, context=Context() if context is None else context)
 
     async def getaddrinfo(self, *args: Any, **options: Any) -> Any:
@@ -125,6 +126,8 @@ class LoopRunner:
         self.wake()
 
     def wake(self) -> None:
+        # A loop that has not started yet runs the posted callbacks when it starts. A forked child
+        # must not wake the loop of its parent.
         if self._waker is None or current_process() != self.process:
             return
         try:
@@ -153,7 +156,7 @@ class LoopRunner:
             return
         with ExitStack() as stack:
             try:
-                # A patched socket would belong to the hub of one thread.
+                # Use plain sockets, because a patched one would belong to the hub of one thread.
                 waker, woken = (_socket.socket(fileno=end.detach()) for end in socket.socketpair())
                 for end in (waker, woken):
                     stack.callback(end.close)
@@ -180,7 +183,8 @@ class LoopRunner:
         self._run_posted(woken)
         await self.closing.wait()
         await self._close()
-        for call in self.calls:  # these wait for something other than the cluster
+        # Closing has ended all requests, so the remaining calls wait for something else.
+        for call in self.calls:
             call.cancel()
         await asyncio.gather(*self.calls, return_exceptions=True)
 

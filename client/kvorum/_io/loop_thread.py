@@ -98,7 +98,7 @@ class LoopCall(Generic[T]):
             return
         self._is_abandoned = True
         if self._task is not None and not self.is_over:
-            self._task.cancel()  # `_end` undoes it, even if it has just finished
+            self._task.cancel()  # if the task has just succeeded, `_end` still runs `undo`
         else:
             self._run_undo()
 
@@ -172,6 +172,7 @@ def waiting_frame() -> FrameType | None:
     if call is None:
         return None
     running = sys._current_frames().get(call.thread_id)
+    # `gr_frame` is the frame of a suspended greenlet. It is None while the greenlet runs.
     return getattr(call.greenlet, "gr_frame", None) or running
 
 
@@ -239,7 +240,9 @@ class LoopThread:
         self.wake = runner.wake
         self.is_closed = False
         self.warns_if_dropped = True
+        """Whether to issue a `ResourceWarning` if the client is dropped without being closed."""
         # The first call may come from an `atexit` handler, where Python 3.12 starts no threads.
+        # Do not start early under uWSGI, because a thread in its master can make a worker hang.
         if sys.version_info[:2] == (3, 12) and "uwsgi" not in sys.modules:
             self._close_if_dropped(warn=False)
             runner.start(lambda error: None)
@@ -271,6 +274,7 @@ class LoopThread:
         """Run `function` in the current thread, without starting the loop."""
         self._check_open()
         context = contextvars.copy_context()
+        # This call never starts. It only makes `is_for_thread` and `current_owner` work.
         context.run(_current_call.set, LoopCall(self._runner, None))
         return context.run(function)
 
@@ -285,7 +289,8 @@ class LoopThread:
         try:
             self._wait(call)
             result = call.answer()
-            # Timers and connections inherit the call's context, and must not keep a lock alive.
+            # Timers and connections inherit a context that refers to `call`. Through `undo`, they
+            # would keep the acquired object, such as a lock, from being garbage collected.
             call._undo = None
             return result
         except BaseException:
@@ -327,7 +332,8 @@ class LoopThread:
 
     def _ensure_started(self, call: LoopCall[Any]) -> None:
         if not self._runner.thread:
-            # The thread keeps its arguments alive, and a call can refer to the client.
+            # The thread keeps `failed` until it ends, and `call` can refer to the client. A strong
+            # reference would keep a dropped client from being garbage collected.
             reference = weakref.ref(call)
 
             def failed(error: Exception) -> None:

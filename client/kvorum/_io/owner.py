@@ -3,9 +3,9 @@
 A thread or task alone does not identify it, for two reasons:
 
 - A pool's thread serves one request after another. Frameworks give each request its own
-  `contextvars` context, so an acquisition is also recorded in the context. `Executor.submit` does
-  not, so an acquisition that outlives its submitted call may belong to any later call in that
-  thread.
+  `contextvars` context, so an acquisition is also recorded in the context. `Executor.submit`
+  creates no context, so an acquisition that outlives its submitted call may belong to any later
+  call in that thread.
 - A generator can be resumed in any thread, task and context, as a FastAPI dependency is. The
   generator's frame is then the only link between an acquisition and its release.
 """

@@ -29,8 +29,8 @@ def _wiped_on_fork() -> memoryview | None:
 _generation = 0
 """An offset above all process ids, which grows with each fork that runs Python's hooks."""
 _cached = _wiped_on_fork()
-"""A cell with the result of `current_process`, or 0. That function is called for each read of a
-`View`, which costs less than a system call.
+"""A cell with the result of `current_process`, or 0. Every read of a `View` calls that function,
+and a system call would cost more than the read itself.
 """
 
 
@@ -53,7 +53,7 @@ def is_unsafe_uwsgi_master() -> bool:
 
 
 def _after_fork() -> None:
-    # A worker can get the process id of an ancestor that has exited.
+    # The process id alone is not unique: a worker can get that of an ancestor that has exited.
     global _generation
     _generation += 1 << 32
     if _cached is not None:

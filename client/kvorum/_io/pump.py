@@ -171,7 +171,9 @@ class Pump(Generic[Frame]):
         self.loop = asyncio.get_running_loop()
         self._thread = get_ident()
         self._context = Context()
-        """Keeps connections from retaining a caller's variables, which may refer to the client."""
+        """An empty context, so that connections do not retain a caller's context variables, which
+        may refer to the client.
+        """
         self._core: Core[Frame] = core
         self._connect = connect
         self._method = method
@@ -297,8 +299,9 @@ class Pump(Generic[Frame]):
         """Handle the cancellation of a stream's task by the application.
 
         `asyncio.run` cancels all tasks once, waits for them, and closes the loop. Cancelled lock
-        holders and waiters then revoke their leases. `connection` needs no task to carry those
-        requests, whereas a new connection would be destroyed with a warning.
+        holders and waiters then revoke their leases. `connection` stays open briefly for those
+        requests. No new connection is opened, because `asyncio.run` would not wait for its task,
+        and the pending task would be destroyed with a warning.
         """
         self._pauses += 1
         try:
@@ -367,7 +370,8 @@ class Pump(Generic[Frame]):
         finally:
             if connection is not None:
                 connection.deliver_to(None)
-            if not self.loop.is_closed():  # a closed loop never cancelled this task
+            # The loop is closed if the garbage collector finalizes a task that was never cancelled.
+            if not self.loop.is_closed():
                 if link.state in (LinkState.OPENING, LinkState.READY):
                     self._core.broken(link, reason, self.loop.time())
                 if is_unauthenticated:

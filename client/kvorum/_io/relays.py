@@ -63,7 +63,9 @@ class Relays:
         self._opening_since: list[float] = []
         """When each of the relays that are being opened was started."""
         self._hedge_seconds: float | None = None
-        """None until a relay has shown how long opening one takes."""
+        """The delay before a concurrent attempt to open a relay. Until one relay has shown how long
+        opening takes, it is None, and no concurrent attempt is made.
+        """
         self._is_relaying = False
         """Whether the client is outside the cluster's network and depends on relays."""
 
@@ -92,7 +94,8 @@ class Relays:
         return chosen
 
     def _is_member(self, address: str) -> bool:
-        # A status request finds members that the directory does not know.
+        # Any address other than an endpoint counts as a member, because a status request can find
+        # members that the directory does not know.
         directory = self.dispatcher.directory
         return address in directory.members or address not in directory.endpoints()
 
@@ -104,6 +107,7 @@ class Relays:
             return True
         if address not in self._dialled_at:  # it has accepted a connection, or its relay failed
             return False
+        # The methods other than `STREAM_METHODS` are the administrative calls.
         return method not in STREAM_METHODS or self._is_required(address)
 
     def _is_required(self, address: str) -> bool:
@@ -130,7 +134,8 @@ class Relays:
                 since = self._reachable[address] = self._reachable[address] or _now()
                 has_tunnel = not all(map(self._is_member, self.dispatcher.directory.endpoints()))
                 if has_tunnel and _now() - since > LOST_ROUTE_SECONDS:
-                    # Other members may have become unreachable too. Probes will find the rest.
+                    # The client may have left the cluster's network, so the other members may be
+                    # unreachable too. `_probe_members` finds those that still work.
                     self._reachable.clear()
             raise
         self.reached(address)
@@ -153,7 +158,8 @@ class Relays:
                 async with stepped_timeout(FAILOVER_SECONDS):
                     return await self._try_endpoints(dial, address, method)
             return None
-        # A leader search would otherwise add a relay to every follower while the node is busy.
+        # While another relay is being opened, open none to a node that was not named as a leader. A
+        # slow relay would otherwise make the leader search open one to every follower.
         is_guess = not self.dispatcher.directory.was_named_leader(address)
         is_busy = any(_now() - since < FAILOVER_SECONDS for since in self._opening_since)
         if method == "KV/Session" and is_guess and is_busy:
@@ -172,7 +178,8 @@ class Relays:
             return None
         self._is_relaying |= self._is_outside(address)
         self._retries.pop(address, None)
-        # Without sessions, closing the stream would fail the writes in flight.
+        # Replace the relay once the member is directly reachable. A client without sessions keeps
+        # its request stream, because closing the stream would fail the writes in flight.
         if method == "KV/Watch" or (method == "KV/Session" and self.dispatcher.has_sessions):
             return _Temporary(stream, self._close_when_reachable(dial, address, stream))
         return stream
@@ -251,7 +258,9 @@ class Relays:
                 response = await request(dial, address, "KV/Session", hello, TLS_SECONDS_MAX)
                 if ServerFrame.FromString(response).hello.cluster_id == self.dispatcher.cluster_id:
                     break
-            self._reachable.pop(address, None)  # on this network, it is another server
+            # The address accepts connections, but did not respond as a node of this cluster. On the
+            # client's network, it may belong to another server.
+            self._reachable.pop(address, None)
         self.reached(address)
         self._is_relaying = False
         await stream.close()

@@ -1,7 +1,8 @@
 """Redirect the clients without explicit endpoints to a test cluster, or warn about their use.
 
 A client shares one `Caller` with all its recipes, so replacing the connections of that `Caller`
-redirects them too. The namespace must stay, because a recipe computes its keys when it is created.
+redirects them too. The client keeps its namespace, because a recipe computes its keys when it is
+created.
 """
 
 import asyncio
@@ -79,7 +80,8 @@ def _warn_on_use(caller: Caller) -> Iterator[None]:
             "'kvorum_redirect = true' in the pytest configuration, or give the client explicit "
             "endpoints"
         )
-        # Not reached if warnings are errors, so every request then fails before it is sent.
+        # Warn only once. If warnings are errors, this line is not reached, so every request fails
+        # before it is sent.
         caller.connections.on_use = None
 
     caller.connections.on_use = warn

@@ -47,7 +47,8 @@ def _clean_up_after(parent: int, directory: str) -> None:
         if select.select([sys.stdin], [], [], POLL_SECONDS)[0]:
             break
     group = os.getpid()
-    # The group's leader cannot leave the group, so a child outlives the kill and deletes the data.
+    # This process leads the group and cannot leave it, so the kill would end it too. A child
+    # therefore leaves the group, kills it, and deletes the data.
     if os.fork() == 0:
         os.setsid()
         try:

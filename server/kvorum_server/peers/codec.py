@@ -1,8 +1,9 @@
 """Encodes and decodes the messages between replicas.
 
-Every message dataclass in ``types`` has one oneof field (its *arm*) in ``peer.proto``. ``_CODECS``
-pairs the dataclass with an encoder and a decoder. A contract test checks that it is complete.
-Input is untrusted: decoding any bytes returns a value or raises :class:`MalformedFrame`.
+Except for heartbeats, every message dataclass in ``types`` has one oneof field (its *arm*) in
+``peer.proto``. ``_CODECS`` pairs the dataclass with an encoder and a decoder, and a contract test
+checks that none is missing. Input is untrusted: decoding any bytes returns a value or raises
+:class:`MalformedFrame`.
 
 Heartbeats are very frequent, so all heartbeats of a frame are encoded together, ahead of the other
 messages. They are stored as one list per field: a list of all terms, a list of all commit indexes,

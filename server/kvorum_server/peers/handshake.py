@@ -156,7 +156,8 @@ def validate_hello(
         )
     if other.identity in own.removed:
         _reject_removed(own, other)
-    # An already accepted process has written past the position at which it started.
+    # Skip a process that was accepted before. Its `recovered_end` is from its start, and `reached`
+    # has grown since then.
     is_known = before is not None and (before.boot, before.process) == (other.boot, other.process)
     if position(other.recovered_end) < reached and not is_known:
         raise HandshakeRejected(
@@ -185,7 +186,7 @@ def check_removed_name(own: LocalNode, other: PeerHello) -> None:
     """Raise NotExpected if the peer has the name of a node that was removed from the cluster.
 
     The name is checked because the peer's TLS certificate proves it, whereas the peer could send
-    any node id. The rejection is temporary, because this node may not know yet that a new node of
+    any identity. The rejection is temporary, because this node may not know yet that a new node of
     that name has joined.
     """
     present = {member.name for member in own.members} | own.expected

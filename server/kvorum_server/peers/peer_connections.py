@@ -94,7 +94,7 @@ class PeerConnections:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        if self._accepted:  # let them send the reason to their peers
+        if self._accepted:  # let these tasks report to their peers that the node is stopping
             await asyncio.wait(self._accepted, timeout=CLOSE_SECONDS)
 
     # --- Dialling ---

@@ -35,8 +35,8 @@ def envelope_bytes(envelope: Envelope) -> int:
 
 
 def encode_packets(packets: list[Packet]) -> list[bytes]:
-    """Return the frames for `packets`: first those that are already encoded, then votes and
-    heartbeats, and then the other messages.
+    """Return the frames for `packets`: first those that are already encoded, then the `URGENT`
+    messages, such as votes and heartbeats, and then the other messages.
     """
     frames = [packet for packet in packets if isinstance(packet, bytes)]
     envelopes = [envelope for packet in packets if isinstance(packet, list) for envelope in packet]

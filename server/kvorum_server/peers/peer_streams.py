@@ -3,10 +3,11 @@
 One stream per pair of nodes carries the messages of all groups. This layer has no retries or
 acknowledgements, because the consensus protocol resends lost messages.
 
-Normally the node with the smaller id dials. A *fresh* node, one that belongs to no cluster yet,
-knows no ids, so it dials all peers. If the node with the larger id dials, the stream is usually
-closed after the handshake. It stays open only if both nodes are members and have no other stream to
-each other. This exception lets a node that has moved reconnect before DNS is updated.
+Normally the node with the smaller identity dials. A *fresh* node, one that belongs to no cluster
+yet, knows no identities, so it dials all peers. If the node with the larger identity dials, the
+stream is usually closed after the handshake. It stays open only if both nodes are members and have
+no other stream to each other. This exception lets a node that has moved reconnect before DNS is
+updated.
 
 If this node dials an address and reaches a different node than expected, it reacts as follows:
 
@@ -55,7 +56,9 @@ from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.types import Contact, Envelope, NodeId, OperatorLog
 
 RETRY_SECONDS_MAX = 0.4
+"""The longest random delay after a failed attempt to connect."""
 ACCEPT_GRACE_SECONDS = 0.03
+"""The time that a peer gets to dial this node again, in addition to a random delay."""
 FALLBACK_DIAL_SECONDS = 4.0
 """How often a node dials a disconnected peer that is responsible for dialling."""
 WARNINGS_MAX = 256
@@ -159,6 +162,7 @@ class Dialling:
         self._lost: NodeId = 0
         """The peer whose stream closed at the end of the last attempt, or 0."""
         self._backoff = 0.0
+        """The upper bound of the random delay that `pause` returns next, or 0 for no such delay."""
         self._wait = RETRY_SECONDS_MAX
         """How long to wait for the peer to dial, if dialling is its responsibility."""
 
@@ -264,6 +268,7 @@ class PeerStreams:
         if not own.members:
             contacts = [*contacts, *self._first_members]
         known = {contact.address: contact for contact in contacts}
+        # Forget a move once the member is removed, or its new address is among the stored ones.
         self._moved = {
             identity: contact
             for identity, contact in self._moved.items()
@@ -305,7 +310,7 @@ class PeerStreams:
     # --- Sending ---
 
     def send(self, peer: NodeId, envelopes: list[Envelope]) -> None:
-        """Queue messages for `peer`. Drop them if it is not connected or its queue is full."""
+        """Queue messages for `peer`. Drop them if there is no stream or its queue is full."""
         stream = self._streams.get(peer)
         if stream is not None and stream.waiting_bytes <= self._bytes_max:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
@@ -373,7 +378,7 @@ class PeerStreams:
         try:
             hello = _hello_in(first)
             if hello.expected_peer not in ("", self._member.introduction().name):
-                # The dialler has reached the wrong node. The reply shows it which one.
+                # The dialler expected another node. Reply with a hello, which names this one.
                 return StreamDecision(hello)
             self._record_hello(hello, certified)
         except NotExpected as rejection:
@@ -381,7 +386,8 @@ class PeerStreams:
         except Removed as rejection:
             decision = self._reject(hello, "peer refused", REFUSED, rejection)
             # A notice in a hello identifies its sender, so that the removed node can trust it (see
-            # `_handle_removal_notice`).
+            # `_handle_removal_notice`). A dialler that sets no `expected_peer`, such as an older
+            # release, gets the reason with the stream's status.
             if hello.expected_peer:
                 return StreamDecision(hello, removal=decision.reason)
             return decision
@@ -461,6 +467,7 @@ class PeerStreams:
             self._record_move(contact.address, hello)
             reason = f"expected {contact.name} at {contact.address}, but reached {hello.name}"
             return StreamDecision(hello, status=REPLACED, reason=reason)
+        # If the peer should have dialled, keep the stream only if the peer agrees to that.
         is_kept = hello.keeps_stream and hello.identity not in self._streams
         is_wanted = hello.identity > own.identity or is_kept
         is_established = is_wanted and self._may_exchange(hello)
