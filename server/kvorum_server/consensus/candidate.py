@@ -39,11 +39,11 @@ class Candidate:
         """The term that the pre-vote proposes."""
 
     def tick(self) -> bool:
-        """Start a new pre-vote if the election has timed out."""
+        """Start a new pre-vote if the election has timed out, and return whether it has."""
         core = self.core
         # The timeout starts once the candidate's own vote is durable and the requests are sent.
-        # Otherwise a candidate with a hung disk would keep increasing its term, and with it the
-        # term of every replica that requests a pre-vote from it.
+        # Otherwise a candidate with a hung disk would keep increasing its term. Other replicas
+        # would adopt that term when the candidate rejects their pre-votes.
         if not self.is_pre_vote and core.replica not in self.votes:
             core.elapsed = 0
         if core.elapsed < core.timeout + core.election_delay:

@@ -80,7 +80,7 @@ class ConsensusCore:
 
     watched: bool
     """Whether clients watch this replica; set by the node. The leader sends a watched follower new
-    commit indexes without waiting for the next heartbeat.
+    commit indexes without waiting for the next tick.
     """
 
     rebuilding: bool
@@ -215,8 +215,8 @@ class ConsensusCore:
         """The ticks that slow disks add to the election timeout.
 
         A replica with a slow disk waits longer, so that a faster voter campaigns first. Without a
-        leader, the delay also gives slow voters time to make their votes durable. Each vote may
-        have to wait for a sync that is already running.
+        leader, the delay also gives slow voters time to make their votes durable. A vote can take
+        two syncs, because it may have to wait for one that is already running.
         """
         delay = max(4 * self.slow_ticks, 3 * self.quorum_ticks if self.leader is None else 0)
         if not self.slow_ticks:
@@ -341,7 +341,8 @@ class ConsensusCore:
     def transfer(self, target: ReplicaId) -> bool:
         """Start a leader transfer to `target`, a live voter that does not need a snapshot.
 
-        Proposals are rejected during the transfer, for at most the minimum election timeout.
+        Return whether it has started. Proposals are rejected during the transfer, for at most the
+        minimum election timeout.
         """
         return isinstance(self.state, Leader) and self.state.transfer(target)
 
@@ -435,7 +436,7 @@ class ConsensusCore:
         return True
 
     def withholds_from(self, target: ReplicaId) -> bool:
-        """Return whether this leader sends no entries to `target`, because that disk is full."""
+        """Return whether this leader sends no entries to `target`, whose disk is full."""
         state = self.state
         return isinstance(state, Leader) and state.withholds_from(state.followers[target])
 
@@ -553,8 +554,8 @@ class ConsensusCore:
     def with_state(self) -> set[ReplicaId]:
         """Return the replicas that have not lost their state.
 
-        A leader includes only followers that have confirmed this in its term. Other roles return
-        all replicas.
+        A leader includes only the followers that have reported an intact state in its term. Other
+        roles return all replicas.
         """
         if isinstance(self.state, Leader):
             return self.state.health.with_state()

@@ -165,8 +165,7 @@ class Voter:
     def _should_restart_pre_vote(self, request: PreVoteRequest) -> bool:
         """Return whether to restart this replica's pre-vote after rejecting `request`."""
         # Restart if both candidates have lost their connections to the leader, and the other
-        # candidate's log is too far behind to win. The other candidate may now grant a pre-vote
-        # that it rejected while it was still connected.
+        # candidate's log is too far behind to win.
         state = self.core.state
         return (
             isinstance(state, Candidate)

@@ -50,7 +50,7 @@ class Follower:
         self._reached_at = 0
         """The arrival time (ms) of the latest ``_announced`` index that has been applied."""
         self._reported = 0
-        """The highest index of :meth:`learn_commit`. Its entry may not have arrived yet."""
+        """The highest index passed to :meth:`learn_commit`. Its entry may not have arrived yet."""
 
     def caught_up_at(self, applied: int) -> int:
         """Return the latest time (ms) at which the leader had committed nothing beyond `applied`,
@@ -89,6 +89,7 @@ class Follower:
                 self._append(source, message)
             case HeartbeatRequest():
                 core.follow(source)
+                # `follow` may have replaced this object with a new Follower.
                 assert isinstance(core.state, Follower), "follow() must make this a follower"
                 core.state.handle_heartbeat(source, message)
             case ReadIndexResponse():
@@ -113,10 +114,11 @@ class Follower:
     def read(self, token: int) -> bool:
         """Request a read index for `token`. Return False if the leader should serve the read."""
         core = self.core
-        # A replica with a full disk receives no entries.
+        # A replica with a full disk may receive no entries, and then cannot reach the read index.
         if not core.has_leader_contact or core.leader in core.disconnected or core.disk_full:
             return False
-        if core.slow_ticks:  # entries are applied only once they are durable
+        # A slow disk would delay the read, because only durable entries are applied.
+        if core.slow_ticks:
             return False
         core.follower_reads.waiting.append(token)
         self._request_read_index()
@@ -183,8 +185,9 @@ class Follower:
         knows_commit = request.commit >= core.commit
         if request.entries and core.log_is_overlong and knows_commit:
             # Drop the request; the leader resends it later. A new leader that does not know the
-            # commit index yet is exempt. It may need this follower's acknowledgement to commit, and
-            # this follower may need the leader's state before it can compact its log.
+            # commit index yet is exempt. That leader may need this follower's acknowledgement to
+            # commit. If this follower is rebuilding, it in turn needs a snapshot from the leader
+            # before it can compact its log.
             return
         log.merge(request.entries, core.commit)
         matched = request.previous_index + len(request.entries)

@@ -23,7 +23,7 @@ For example, a follower ignores new entries while its in-memory log exceeds the 
 
 
 class ReplicaHealth:
-    """Reads the leader's `followers`, and never changes them."""
+    """Derives the health of the replicas from `followers`, which only the leader updates."""
 
     __slots__ = ("_core", "_followers")
 
@@ -60,7 +60,7 @@ class ReplicaHealth:
         """Return the ids of the replicas that have not lost their state machine data, possibly
         including the leader.
 
-        A follower is included only after it has confirmed this in a heartbeat response.
+        A follower is included only after it has reported an intact state in a heartbeat response.
         """
         reported = {
             replica for replica, progress in self._followers.items() if progress.rebuilding is False

@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 STUCK_TIMEOUTS = 3
 """The number of maximum election timeouts after which a leader that cannot serve steps down.
 
-A leader cannot serve if its log writes have stalled, or if it has lost its state machine data.
+A leader cannot serve if its log writes have stalled, or if it has lost its state machine data. In
+the second case, it steps down sooner if no follower can take over.
 """
 
 IDLE_TIMEOUTS = 2
@@ -213,7 +214,7 @@ class Leader:
         if self.transferee is not None or self.core.rebuilding:
             return ProposeRejection.TRANSFERRING
         config = self.core.config
-        # Uncommitted entries cannot be compacted, so they must never make the log too long.
+        # Uncommitted entries cannot be compacted, so `log_bytes_max` also limits their size.
         is_full = self.uncommitted_bytes > min(config.log_inflight_bytes_max, config.log_bytes_max)
         if is_full or self.core.log_is_overlong:
             return ProposeRejection.LOG_FULL
@@ -229,8 +230,8 @@ class Leader:
         if self.transferee is not None or core.rebuilding:
             return ProposeRejection.TRANSFERRING
         # The previous membership change must be committed. So must an entry of this leader's term,
-        # or two leaders could change the same configuration in different ways (raft-dev, July
-        # 2015).
+        # or two leaders could change the same configuration in different ways (raft-dev mailing
+        # list, July 2015).
         if core.commit < max(self.first_index, core.log.configuration_index):
             return ProposeRejection.RECONFIGURING
         entry = self._append(EntryKind.CONFIGURATION, stamp, level, configuration.encode())
@@ -462,7 +463,8 @@ class Leader:
         core = self.core
         commit = min(core.commit, progress.matched)
         progress.sent_commit = max(progress.sent_commit, commit)
-        # Confirm freshness only if the follower has all entries committed before the round.
+        # Echo the follower's timestamp only if `commit` covers the last confirmed read round,
+        # because the follower treats its state at `commit` as current at that time.
         confirmed_at = progress.confirmed_at if commit >= self._confirmed_index else 0
         heartbeat = HeartbeatRequest(
             core.term,
@@ -503,7 +505,9 @@ class Leader:
         """
         core = self.core
         progress.sent_at = response.sent_at
-        self._replication_due |= progress.disk_full  # it may have space now, or be needed
+        # Entries may have been withheld from a full disk. Check again, because the follower may
+        # have space now, or a quorum may need it.
+        self._replication_due |= progress.disk_full
         progress.disk_full = response.disk_full
         progress.watched = response.watched
         progress.rebuilding = response.rebuilding
@@ -584,7 +588,6 @@ class Leader:
             if replica in targets:
                 self._send_heartbeat(replica, progress)
             else:
-                # This follower gets a heartbeat at the next tick if the round is still unconfirmed.
                 self._not_contacted.add(replica)
 
     def _confirm_round(self) -> None:
@@ -593,6 +596,7 @@ class Leader:
         """
         core = self.core
         was_in_flight = core.reads.round is not NO_ROUND
+        # Save the requests first, because `confirmed` resets them when it ends the round.
         requests = core.reads.requests
         core.output.reads += core.reads.confirmed(core.log.configuration)
         if was_in_flight and core.reads.round is NO_ROUND:
@@ -665,7 +669,8 @@ class Leader:
         """Send TimeoutNow to the transfer's target, once the target has all entries and this leader
         has applied them. Called repeatedly, because the message may be lost.
 
-        A leader with a full or slow disk, or without its state, does not wait for applying.
+        The leader does not wait to apply its entries if its disk is full, if it has lost its state,
+        or if its slow disk is behind the commit index.
         """
         core = self.core
         assert self.transferee is not None, "no leader transfer is in progress"

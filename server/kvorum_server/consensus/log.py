@@ -1,7 +1,8 @@
 """The in-memory, uncompacted part of a replica's log, and how much of it is durable.
 
-This module never reads from disk; followers that need compacted entries get a snapshot. The log
-does not store the commit index, so methods that need that index receive it as an argument.
+This module never reads from disk. If a follower needs compacted entries, the caller of the core
+sends them from its disk, or sends a snapshot. The log does not store the commit index, so methods
+that need that index receive it as an argument.
 """
 
 from bisect import bisect_right
@@ -34,6 +35,7 @@ class _PendingWrite:
     confirms: int
 
     def __init__(self, index: int, term: int, confirms: int) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
         self.index = index
         self.term = term
         self.confirms = confirms

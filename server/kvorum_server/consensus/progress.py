@@ -19,8 +19,8 @@ class ProgressState(enum.Enum):
     *REPLICATE*: the position is known. Requests are pipelined: ``next_index`` runs ahead of the
     responses, with at most ``append_inflight_max`` requests in flight.
 
-    *SNAPSHOT*: the follower needs compacted entries. The replica sends them from the disk, or sends
-    a snapshot.
+    *SNAPSHOT*: the follower needs compacted entries. The caller of the core sends them from its
+    disk, or sends a snapshot.
     """
 
     PROBE = "probe"
@@ -40,7 +40,7 @@ class Progress:
     next_index: int
     """The index of the next log entry to send to this follower (Raft's nextIndex)."""
     responded_at: int
-    """The leader's tick at the follower's last response, or at the start of the term."""
+    """The leader's tick at the follower's last response, or when this record was created."""
     has_responded: bool = False
     is_learner: bool = False
     matched: int = 0
@@ -62,8 +62,8 @@ class Progress:
     round_started_at: int = 0
     """The value of ``sent_at`` when the latest read round started."""
     confirmed_at: int = 0
-    """The follower's timestamp (ms) after which the leader has confirmed its leadership. It is
-    echoed, so that the follower can bound its staleness.
+    """The follower's timestamp (ms) after which the leader has confirmed its leadership. Heartbeats
+    return it as ``echo``, so that the follower can bound its staleness.
     """
     disk_full: bool = False
     watched: bool = False
@@ -146,7 +146,7 @@ class Progress:
 
     def become_snapshot(self) -> None:
         """Record that the follower needs a snapshot, because the leader has compacted the entries
-        that it lacks. No append requests are sent in this state.
+        that it lacks. In this state, the core sends only append requests without entries.
         """
         assert self.state is not ProgressState.SNAPSHOT, "one snapshot at a time"
         self._become(ProgressState.SNAPSHOT)

@@ -2,8 +2,8 @@
 
 In a joint configuration (Raft paper, section 6), a decision needs a quorum of the incoming voters
 *and* a quorum of the outgoing voters. Elections, commits, read rounds and check-quorum all use this
-module, so none of them can omit the second half. Learners never count. An empty set of voters has
-no quorum, so a replica without a configuration cannot decide anything.
+module, so none of them can omit the outgoing voters. Learners never count. An empty set of voters
+has no quorum, so a replica without a configuration cannot decide anything.
 """
 
 import enum

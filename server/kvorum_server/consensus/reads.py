@@ -4,7 +4,7 @@ A leader may have been deposed without knowing it. Before it serves a read, it r
 index and confirms its leadership with a heartbeat to a quorum. Once the quorum has responded and
 that index is applied, the state contains every write acknowledged before the read arrived.
 
-A follower requests such an index from the leader, and serves the read once it has applied it.
+A follower requests such an index from the leader, and serves the read after applying that index.
 """
 
 from dataclasses import dataclass, field

@@ -14,7 +14,7 @@ from kvorum_server.types import Configuration, ConsensusMessage, Entry, HardStat
 
 
 class Role(enum.Enum):
-    """The role of a replica. Learners receive the log but never vote or campaign."""
+    """The role of a replica. Learners receive the log, but do not count towards a quorum."""
 
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
@@ -32,8 +32,8 @@ class Randomness(Protocol):
 
 @dataclass(slots=True)
 class ReadReady:
-    """Allows the reads queued under ``token`` once the log is applied up to ``index``. If that is
-    None, they must be rejected.
+    """Allows the reads queued under ``token`` once the log is applied up to ``index``. If ``index``
+    is None, the reads must be rejected.
     """
 
     token: int

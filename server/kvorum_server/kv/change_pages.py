@@ -73,7 +73,7 @@ def _describe_lease(
     page: ChangePage, identity: int, record: EventLeases | None, leases: LeaseTable
 ) -> None:
     if record is not None:
-        # Release 0.5 does not read `record`, so it needs this copy.
+        # An archiver of release 0.5 ignores the record in the change, so it needs this copy.
         encoded = encode_lease(identity, record.ttl_ms, False, record.private, record.owner)
         page.leases[identity] = encoded
         return

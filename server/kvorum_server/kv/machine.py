@@ -113,11 +113,13 @@ NO_LIMITS = UserLimits()
 OVERDUE_KEYS_FORMAT = rows_format(OVERDUE_KEYS_LEVEL)
 
 RECENT_DELETE_BYTES = 256
-"""The memory for recent deletes per row of ``scan_slice_rows``. A scan reads them in one step."""
+"""The memory for ``RecentDeletes``, per row of ``scan_slice_rows``. The two are proportional
+because a scan reads all recent deletes in one step.
+"""
 
 
 class KvMachine:
-    """The replicated state machine of a key-value partition.
+    """The replicated state machine of a key-value partition. It implements ``StateMachine``.
 
     ``tokens`` is the range of key hashes that the partition owns, or None if it owns all keys.
     """
@@ -220,6 +222,7 @@ class KvMachine:
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._limits = NO_LIMITS
+        """The limits of the user whose command is being applied."""
         self._range_was_rejected = False
         self.hash_due = False
         self.effort = 0
@@ -335,7 +338,8 @@ class KvMachine:
             self.continue_entry()
         results: list[bytes] = []
         self.hash_due = False
-        # A new leader may not know the raised level yet, but the rows keep their format.
+        # The format never decreases, although the level of entries can: a new leader may not know
+        # the raised level yet.
         if rows_format(entry.level) > self._format:
             self._format = rows_format(entry.level)
             self._set_command_limits()
@@ -411,9 +415,9 @@ class KvMachine:
                         result = self._execute(arm, submission)
                         session.keep(sequence, result)
             results.append(result)
-            # A later command or the state hash must see the whole delete, so the sweep cannot wait
-            # for later turns. This is rare: the leader normally gives a large delete an entry of
-            # its own.
+            # A later command or the state hash must see the whole delete, so the sweep must finish
+            # in this turn. This is rare: the leader normally gives a large delete an entry of its
+            # own.
             while self.unfinished and (position + 1 < len(submissions) or self.hash_due):
                 self._sweep.step()
         if self.unfinished:
@@ -656,7 +660,8 @@ class KvMachine:
             return self._with_range_limit(rejection.result())
 
     def _waits_for_expiry(self, query: Query) -> bool:
-        # A full disk pauses expiry, and stops the log if no checkpoint fits. Reads must continue.
+        # A full disk pauses expiry, and stops the log if no checkpoint fits. Reads must continue
+        # then, so they do not wait for overdue keys.
         return (
             self._format >= OVERDUE_KEYS_FORMAT
             and query.consistency != Query.STALE
@@ -670,6 +675,7 @@ class KvMachine:
         queue = self._transactions.queue
         is_retry = bool(query.asked_at) and query.consistency != Query.STALE
         footprint = footprint_of_write(Submission(txn=query.txn)) if is_retry else None
+        # A query changes no replicated state, so it can use the newest rules at any feature level.
         budget = self._budget(FEATURE_LEVEL)
         execution = TxnExecution(self._versions, self._operations, budget, FEATURE_LEVEL)
         try:

@@ -60,6 +60,7 @@ SAMPLE_STRIDE: Final = 7
 """One in this many puts is timed. The number is prime, so that it rarely matches a pattern."""
 
 UNBOUNDED: Final = 1 << 30
+"""A number of keys that exceeds every limit."""
 
 
 class Prefetcher:
@@ -153,17 +154,19 @@ def _arm_of(request: Submission | Query | Operation) -> str:
     if isinstance(request, Operation):
         return request.WhichOneof("operation") or ""
     arm = request.WhichOneof("query") or ""
-    return "" if arm == "range" else arm  # a range query can pause
+    # A range query needs no prefetch, because it can pause between its own reads.
+    return "" if arm == "range" else arm
 
 
 def _can_stop_early(command: Submission) -> bool:
+    """Return whether `command` may leave its remaining keys to a sweep or a later command."""
     arm = _arm_of(command)
     is_range = arm == "delete_range" and not command.delete_range.atomic
     return is_range or arm in ("lease_revoke", "lease_expire")
 
 
 class DryRun:
-    """Makes the reads of requests. Its generators yield to continue in a later turn."""
+    """Reads the rows that requests will need. Its generators yield to continue in a later turn."""
 
     def __init__(
         self, rows: PrefetchedRows, space: int, leases: LeaseTable, config: Config, step_keys: int

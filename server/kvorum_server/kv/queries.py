@@ -133,7 +133,6 @@ class Queries:
         """
         try:
             if kind == "get" and not query.get.revision:
-                # A retry ignores the locks acquired after its first attempt.
                 self._locks.check_read(query.get.key, query.asked_at or NOW)
             elif kind == "range" and not (query.range.revision or query.range.ignores_locks):
                 # Check the whole range, not only the first page, because later pages are read at

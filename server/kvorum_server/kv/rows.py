@@ -23,7 +23,9 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
     meta      "renewed"               -> stamp of the last keep-alive of a private lease
     meta      "sweep"                 -> CommandBatch with the rest of a large delete
 
-Terms in this list:
+From feature level 7, private leases have three tables of their own (see ``ttl_index``).
+
+Terms in the list above:
 
 * An *escaped key* is a user's key, encoded so that a suffix does not change its sort order.
 * An *entry* is a log entry, and a *stamp* is its timestamp in milliseconds. *Last revision* is the
@@ -48,13 +50,14 @@ Terms in this list:
   progress of a three-phase commit, and the partition's metadata.
 * A lease is *ending* if it has expired or was revoked. It is *private* if the server created it for
   a single put with a TTL.
-* A *period* is a stamp divided by ``request_id_retention_ms``, until that limit is raised.
+* A *period* is a stamp divided by ``request_id_retention_ms``, until that limit is raised (see
+  ``RequestIds.set_limits``).
 * *not_after* is a transaction's commit deadline, and its *primary* is the group that decides
   its outcome.
 * The *cleanup cursor* records how far compacted history has been deleted.
 
-A current row and its event contain identical copies of the version. A delete creates an event with
-write counter 0 and no value.
+A current row and its event contain identical copies of the version, unless the row is a summary. A
+delete creates an event with write counter 0 and no value.
 
 A small value is stored twice: as the current version and in its event. When the value is
 replaced, its history row normally holds only a *pointer*: the chunk and offset of that event, and

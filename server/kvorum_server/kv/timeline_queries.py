@@ -35,8 +35,11 @@ class Moment(NamedTuple):
 
 
 def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
-    """Return whether the entry has a transaction that may have started by `until_us` (0: ever)."""
-    # A start time beyond this comes from a clock that is ahead, so it excludes no transaction.
+    """Return whether the entry has a transaction that may have started by `until_us`. With 0, any
+    transaction counts.
+    """
+    # A start time after `plausible_us` comes from a clock that is ahead. The transaction may then
+    # have started at any time.
     plausible_us = trailer.time_us + CLOCK_SKEW_US_MAX
     for author in trailer.authors:
         started_later = 0 < until_us < author.started_us <= plausible_us
@@ -131,6 +134,7 @@ class TimelineQueries:
         """
         result = Result()
         answer = result.time
+        # After the clock has stepped back, recorded times may be up to STEP_US_MAX ahead of it.
         now_us = query.now_us + STEP_US_MAX
         answer.now_us = query.now_us
         runs = list(self._runs())
@@ -154,8 +158,9 @@ class TimelineQueries:
             if not found.revision:
                 ceiling_us = min(ceiling_us, first.time_us)
                 continue
-            # A revision that is dated before an earlier one may have been written after the time.
-            # If the earlier revision is dated in the future, its date is the wrong one.
+            # A revision that is dated before an earlier one may have been written after the
+            # requested time. If the earlier revision is dated in the future, its date is the wrong
+            # one.
             if any(
                 found.time_us + STEP_US_MAX < end.time_us <= now_us
                 for _, end in runs[position + 1 :]
@@ -170,8 +175,8 @@ class TimelineQueries:
             else:
                 answer.revision = found.revision
             return result
-        # No run has the time. If readable revisions without a time precede the oldest run, report
-        # the last of them, because the wanted revision may be among them.
+        # No run contains the requested time. If readable revisions without a time precede the
+        # oldest run, report the last of them, because the wanted revision may be among them.
         answer.oldest_us = runs[-1][0].time_us if runs else 0
         before = runs[-1][1].run_start - 1 if runs else self._versions.revision
         moment = self._moment(before)

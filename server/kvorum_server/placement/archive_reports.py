@@ -13,8 +13,8 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 ARCHIVES_MAX = 32
-"""The number of reports. A further archive replaces the oldest report, because a rejection would
-stall its archiver.
+"""The maximum number of reports. A further archive replaces the oldest report, because a rejection
+would stall its archiver.
 """
 REPORT_BYTES_MAX = 16_384
 UNNAMED = ""
@@ -70,8 +70,8 @@ class ArchiveReports:
         )
         if location:
             if location not in self.by_location and UNNAMED in self.by_location:
-                # That report is probably of the same archive, from before the upgrade. Otherwise
-                # its archiver sends it again.
+                # The unnamed report probably describes this archive and predates the upgrade. If it
+                # describes another archive, that archiver sends its report again.
                 self._delete(UNNAMED)
             _add_findings(report, command, self.by_location.get(location, command))
         if location not in self.by_location and len(self.by_location) >= ARCHIVES_MAX:

@@ -4,8 +4,8 @@ The first node in ``initial_cluster`` creates the record after all initial nodes
 reported an empty data directory. Each of them stores it before doing anything else and never
 replaces it.
 
-The record lists the name and node id of each initial member. A node that lost its disk restarts
-with a new node id, which does not match the record. Its peers therefore reject it, so it cannot
+The record lists the name and identity of each initial member. A node that lost its disk restarts
+with a new identity, which does not match the record. Its peers therefore reject it, so it cannot
 vote as the old node.
 """
 

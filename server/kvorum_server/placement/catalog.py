@@ -156,8 +156,10 @@ class CatalogMachine:
             user.number: user.password_version for user in bootstrap.users.users
         }
         """The password version of each user that was restored from a backup."""
-        # The flag is not stored, so derive it (see `_change_users`). Setting a key raises the
-        # version of the accounts. If a password still has that version, no new key has followed it.
+        # The flag is not stored, so derive it (see `_change_users`). A password version that does
+        # not exceed the restored one may have been used before. If it also equals the version of
+        # the accounts, no new signing key has been set since, because setting a key raises the
+        # version of the accounts.
         self._must_replace_key = any(
             user.password_version == self.accounts.version <= self._restored_versions[user.number]
             for user in self.accounts.users.values()
@@ -354,8 +356,8 @@ class CatalogMachine:
         if kind == "renew_tokens" and self._level >= TOKEN_RENEWAL_LEVEL:
             self._renew_tokens(submission.renew_tokens.renewals)
             return None
-        # The two internal commands get here only below their feature levels. They must then fail as
-        # they do on older releases.
+        # `record_backup` and `renew_tokens` get here only below their feature levels. They must
+        # then fail as they do on older releases.
         if kind not in CATALOG_COMMANDS or kind in ("record_backup", "renew_tokens"):
             return Error(
                 code=ErrorCode.MALFORMED,
@@ -578,7 +580,9 @@ class CatalogMachine:
         return result
 
     def members(self) -> list[MemberInfo]:
-        """Return all cluster members, including those that are being removed, sorted by node id."""
+        """Return all cluster members, including those that are being removed, sorted by
+        identity.
+        """
         return [self.roster.members[identity] for identity in sorted(self.roster.members)]
 
     def placement(self, group: GroupId) -> Placement:

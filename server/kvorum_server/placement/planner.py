@@ -8,8 +8,9 @@ planner compares three sets of nodes for each partition:
 - The *report* lists the actual members, as last reported by the partition's leader.
 
 The planner returns a few commands that change placements towards the targets. Each partition's
-leader then changes its members to match the placement (see ``reconcile.py``), and sends a new
-report. When the reports show that these moves are complete, the planner can start further moves.
+leader then changes its members to match the placement (see ``multigroup/reconcile.py``), and sends
+a new report. When the reports show that these moves are complete, the planner can start further
+moves.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -105,8 +105,8 @@ def place(
     partitions: int,
     replicas: int,
 ) -> dict[GroupId, tuple[NodeId, ...]]:
-    """Assign the replicas of each group to nodes. Return the chosen node ids by group, with the
-    preferred leader first.
+    """Assign the replicas of each group to nodes. Return the identities of the chosen nodes by
+    group, with the preferred leader first.
 
     `present` lists the nodes that hold each group now. Replicas on nodes that are not in `nodes`
     are reassigned. With fewer nodes than `replicas`, every node holds every group.

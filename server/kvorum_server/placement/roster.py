@@ -37,11 +37,11 @@ class Roster:
     A node passes through these states:
 
     - **expected**: An operator has allowed a node of this name to join (``add``, ``replace``).
-    - **member**: The node has connected with its node id (``join``) and can be assigned replicas.
+    - **member**: The node has connected with its identity (``join``) and can be assigned replicas.
     - **leaving**: An operator has removed or replaced the node. Its data replicas are removed first
-      (see ``reconcile.py``). Its replica of the catalog is removed last, because the node needs the
-      catalog for as long as it has data.
-    - **removed**: No group includes the node. Its node id can never rejoin.
+      (see ``multigroup/reconcile.py``). Its replica of the catalog is removed last, because the
+      node needs the catalog for as long as it has data.
+    - **removed**: No group includes the node. Its identity can never rejoin.
     """
 
     members: dict[NodeId, MemberInfo] = field(default_factory=dict)
@@ -475,6 +475,8 @@ class Roster:
 
     def _is_free_of(self, group: GroupId, member: MemberInfo) -> bool:
         """Return whether `group` has reported a configuration without `member` since it left."""
+        # A report's version never exceeds that of its placement. If the placement has not changed
+        # since `member` started to leave, a report of the placement's version is recent enough.
         report = self.reports.get(group)
         return (
             report is not None

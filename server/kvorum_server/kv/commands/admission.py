@@ -319,7 +319,9 @@ class Admission:
     # --- Shared ---
 
     def _key(self, key: bytes, more_bytes: int = 0) -> None:
-        """Raise Rejection unless `key` may be written. `more_bytes` is the size of its suffix."""
+        """Raise Rejection unless `key` may be written. `more_bytes` is the size of the suffix that
+        a sequential put appends.
+        """
         if not key:
             raise _invalid("the key is empty")
         if key.startswith(RESERVED):
@@ -420,7 +422,8 @@ def _count_part(part: TransactionPart, limit: int, tolerated: int = 0) -> None:
     count = len(part.reads) + len(part.scans) + len(part.writes)
     if count > tolerated:
         _at_most(limit, "transaction_keys_max", count, "keys and ranges")
-    # The permission check would iterate over a txn, whose length is not counted here.
+    # Reject a txn among the writes early. Otherwise the permission check would iterate over its
+    # operations, whose number is not limited here.
     if any(write.HasField("txn") for write in part.writes[:]):
         raise _unsupported_write()
 

@@ -1,8 +1,8 @@
 """Basic operations on a partition's keys and leases, alone or in a txn.
 
-Each operation fills in a Result, or raises Rejection before it has changed anything. In a txn,
-which is then rolled back, it may also raise later. The revision in a result is the group's revision
-after the command; all writes of a txn share one revision.
+Each operation fills in a Result, or raises Rejection before it has changed anything. Inside a txn,
+an operation may also raise after a change, because the txn is then rolled back. The revision in a
+result is the group's revision after the command; all writes of a txn share one revision.
 """
 
 import re
@@ -123,7 +123,7 @@ class Operations:
         versions = self._versions
         if self._locks.held:
             self._locks.check_write(delete.key)
-        # An earlier range of the txn has counted this key, and the sweep will delete it.
+        # An earlier range delete of the txn has counted this key, and the sweep will delete it.
         if self._sweep.pending and self._sweep.covers(delete.key):
             result.delete.revision = versions.revision_so_far
             return
@@ -141,8 +141,8 @@ class Operations:
         """Delete the keys of the range in order, within `budget` and `bytes_max` of values (0 for
         no limit).
 
-        An atomic request may leave keys to the sweep. If it exceeds `budget`, delete nothing and
-        raise RANGE_TOO_LARGE.
+        An atomic request may leave keys to the sweep. If such a request exceeds `budget`, delete
+        nothing and raise RANGE_TOO_LARGE.
         """
         versions = self._versions
         response = result.delete_range
@@ -162,7 +162,7 @@ class Operations:
                 version = with_value(self._overlay, versions.space, row_key, version)
             if (
                 len(to_delete) == budget.keys_left
-                # The scan reads large values that were written below feature level 5.
+                # Limit the scan too: rows from below feature level 5 include their large values.
                 or 0 < bytes_max <= scanned_bytes
                 or (delete.previous and not budget.take(len(key) + len(version)))
             ):
@@ -297,8 +297,8 @@ class Operations:
             keys = free
         budget.keys_left -= len(keys)
         budget.direct_keys_left = max(0, budget.direct_keys_left - len(keys))
-        # An earlier range of the txn has counted these keys. They are deleted now, so that later
-        # operations do not find the lease.
+        # An earlier range delete of the txn may have counted some of these keys, so the result
+        # omits them. They are still deleted now, so that later operations do not find the lease.
         counted = sum(map(sweep.covers, keys)) if sweep.pending else 0
         for key in keys:
             self.check_written(key)

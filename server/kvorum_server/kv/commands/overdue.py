@@ -4,7 +4,7 @@ A key is *overdue* from its deadline until it is deleted. The leader deletes suc
 of their deadlines, which takes minutes if a million are overdue. A request does not wait for that:
 
 * Before a command runs, its overdue keys are deleted in a revision of their own.
-* A query cannot write. It is blocked as by a lock, while the leader proposes the keys' expiry.
+* A query cannot write. It is rejected with BUSY, and the leader proposes the keys' expiry.
 
 Requests for ranges do not expire keys, because the work would be unbounded. Granted leases are
 exempt too: only the leader knows whether a sweep has postponed their expiry.
@@ -29,7 +29,9 @@ class OverdueKeys:
         self._leases = leases
         self._locks = locks
         self._awaited: dict[int, None] = {}
-        """The leases whose expiry queries wait for. They do not affect how entries are applied."""
+        """The overdue leases that have blocked a query. They do not affect how entries are
+        applied.
+        """
 
     def expire(self, command: Submission) -> int:
         """Delete the unlocked overdue keys that `command` names, and return their number."""
@@ -39,7 +41,8 @@ class OverdueKeys:
         for key in sorted(named_keys(command, command.WhichOneof("command"))):
             identity = self._overdue_lease(key, leases.stamp)
             if identity:
-                # A locked key stays for now, but its ending lease rejects further locks.
+                # A locked key cannot be deleted yet. Ending its lease keeps later transactions from
+                # locking it again to read it (see `Intents.check_leases`).
                 leases.end(identity)
                 if self._locks.may_write(key):
                     deleted += versions.delete(key)

@@ -2,7 +2,7 @@
 
 A delete adds rows to the history, including a copy of the value if its revision is compacted. On a
 full disk, deletes therefore run in *steps*. After each step, the leader pauses deletes, compacts
-the history and waits for the cleanup. The copies are normally deleted before they are flushed.
+the history and waits for the cleanup. The copies are normally deleted before they reach the disk.
 
 This module only decides which commands enter the log. It never affects how they are applied.
 """

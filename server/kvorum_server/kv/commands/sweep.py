@@ -44,7 +44,9 @@ history. Replicas must agree on the limit, so it cannot change.
 """
 
 OLD_BYTES_MAX: Final = 32 * MIB
-"""The limit on the large values from below feature level 6 that a delete reads without a pause."""
+"""The limit on the large values from below feature level 6 that one atomic delete may read. A
+command that exceeds it is rejected.
+"""
 
 
 def sweep_keys_max(config: Config) -> int:
@@ -57,7 +59,9 @@ def sweep_keys_max(config: Config) -> int:
 
 
 def key_weight(version: bytes) -> int:
-    """Return how many keys `version` counts as, for the time that its value takes to read."""
+    """Return how many keys `version` counts as, because a large value takes longer to read. The
+    result is at most ``STEPS_MAX``.
+    """
     if len(version) < LARGE_VERSION_BYTES:
         return 1
     return min((len(version) - VERSION.size) // BYTES_PER_KEY, STEPS_MAX)
@@ -110,9 +114,12 @@ class Sweep:
         self._locks = locks
         self._overlay = overlay
         self.step_keys = config.range_keys_max
+        """The maximum number of keys that one step deletes; set by ``KvMachine``."""
         self._key = table_prefix(versions.space, Table.META) + SWEEP
         self.has_own_budget = False
-        """Whether the current entry has ``SWEEP_BUDGET_LEVEL``."""
+        """Whether the current entry has ``SWEEP_BUDGET_LEVEL``, from which the first step has its
+        own limits on keys and bytes.
+        """
         row = overlay.get(self._key)
         self.pending: list[Submission] = CommandBatch.FromString(row or b"").submissions[:]
         """The remaining work, as ``delete_range`` and ``lease_revoke`` commands."""

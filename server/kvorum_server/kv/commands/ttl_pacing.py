@@ -16,7 +16,7 @@ from kvorum_proto.wire.rules import EXPIRY_LAG
 from kvorum_server.kv.versions.mvcc import Versions
 
 LAG_MS_MAX: Final = 1000
-"""Writers are slowed down from this lag, if more keys are overdue than one expiry deletes."""
+"""The expiry lag from which writers are slowed down, if the overdue keys fill a whole command."""
 
 EXPIRED_PER_NEW_KEY: Final = 2
 
@@ -88,7 +88,8 @@ class TtlPacing:
         """Return how many keys with a TTL `step` may add."""
         if arm in ("put", "increment"):
             write = getattr(step, arm)
-            # A hot counter or a refreshed key is cached. Admission must not wait for the disk.
+            # Check only the cache, because admission must not wait for the disk. An uncached key
+            # counts as new, but a key that is written often stays cached.
             is_new = write.ttl_ms != 0 and not self._versions.has_cached_lease(write.key)
             return 1 if is_new else 0
         if arm == "txn":

@@ -72,8 +72,8 @@ TIMESTAMP_PAYLOAD = CommandBatch(submissions=[timestamp_command()]).SerializeToS
 def id_offset_of(group: int, level: int) -> int:
     """Return the offset that keeps the generated lease ids of different partitions distinct."""
     # A client sends a revocation to all partitions, so two unrelated leases with the same id would
-    # both be revoked. The offset is small enough for ids to stay below 2**53, which JSON parsers
-    # represent exactly.
+    # both be revoked. Offsets repeat after 1024 partitions, so that ids stay below 2**53, up to
+    # which JSON parsers represent integers exactly.
     if level < DISTINCT_IDS_LEVEL:
         return 0
     return ((group - 1) % 1024) << ID_OFFSET_BITS
@@ -288,7 +288,8 @@ class LeaseTable:
     ) -> int:
         """Create a lease and return its id. If `identity` is 0, choose an id.
 
-        Raises Rejection if the id exists or a lease limit is reached.
+        For a put with a TTL, `replaced` is the key's previous lease, or 0. Raises Rejection if the
+        id exists or a lease limit is reached.
         """
         if self._is_taken(identity):
             raise Rejection(ErrorCode.LEASE_EXISTS, f"lease {identity} exists; choose another id")
@@ -331,7 +332,8 @@ class LeaseTable:
         lease = LeaseState(ttl_ms, deadline, is_ending, is_private, keys, owner, is_indexed)
         self._set(identity, lease)
         if self.stamp < self.stalled_until and not is_indexed:
-            # The client could not renew the lease while it waited for this response.
+            # A sweep has delayed this grant, and the client could not renew the lease while it
+            # waited for the response. The leader therefore postpones the expiry.
             self._postponed[identity] = self.stalled_until + ttl_ms
         return identity
 
@@ -466,6 +468,7 @@ class LeaseTable:
 
         Do not call while a log entry is being applied.
         """
+        # The ids in row keys are unsigned.
         identity = max(0, identity)
         return iter(merge(self._unindexed_above(identity), self._ttls.above(identity)))
 
@@ -568,7 +571,8 @@ class LeaseTable:
         """Load the leases from storage. Raises DamagedRows if a key's lease is missing."""
         keys: dict[int, int] = {}
         end = table_end(self._space, Table.LEASE_KEY)
-        # One scan is faster than a seek for each lease, but would also read all indexed keys.
+        # Count the keys of each lease. One scan of the table is faster than a seek for each lease.
+        # With indexed leases, seek anyway, because the scan would also read all their keys.
         if not self._ttls.total:
             for row_key, _ in self._overlay.scan(self._key_prefix, end):
                 (identity,) = LEASE_ID.unpack_from(row_key, len(self._key_prefix))

@@ -26,8 +26,8 @@ COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 """The commands that may have a request id."""
 
 EXPIRY_ROWS = 1024
-"""The expired ids that one entry deletes. This is enough, because an entry cannot add more ids than
-that.
+"""The maximum number of expired ids that one entry deletes. Deletion keeps up with new ids, because
+``entry_commands_max`` is at most 1024.
 """
 
 REUSED = encoded_error(

@@ -36,7 +36,7 @@ The high bits are the index of that entry.
 POSITIONS_MAX: Final = 1 << POSITION_BITS
 
 EXPIRY_ROWS: Final = 1024
-"""The maximum number of expired session rows that applying one log entry deletes."""
+"""Applying a log entry deletes expired sessions until it has deleted at least this many rows."""
 
 EXPIRED: Final = encoded_error(
     ErrorCode.SESSION_EXPIRED,
@@ -101,9 +101,7 @@ class Session:
         self.results: dict[int, bytes] = {}
         self.result_bytes = 0
         self.rows: deque[tuple[int, int]] = deque()
-        """The (entry index, highest sequence number or 0) of each row with results, oldest
-        first.
-        """
+        """The (entry index, highest sequence number or 0) of each stored row, oldest first."""
         self.fresh: list[int] = []
         """The sequence numbers of the results that are not yet in a row."""
 
@@ -306,7 +304,7 @@ class SessionTable:
         below = session.acknowledged_below
         # Delete acknowledged rows only from the two ends of the list, so that each deletion takes
         # constant time. An acknowledged row in the middle stays until it reaches an end. A session
-        # still has at most 2 * `session_window` rows.
+        # still has at most 2 * `session_window` + 1 rows.
         while rows and rows[0][1] < below:
             self._overlay.delete(self._row_key(session.identity, rows.popleft()[0]))
         while rows and rows[-1][1] < below:

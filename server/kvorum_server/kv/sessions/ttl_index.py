@@ -64,6 +64,7 @@ class TtlIndex:
         if not self.total or identity <= 0:
             return None
         row = self._overlay.get(self._prefix + LEASE_ID.pack(identity))
+        # A stored private lease always has exactly one key.
         return None if row is None else lease_in(row, 1, is_indexed=True)
 
     def load(self, identity: int) -> LeaseState | None:

@@ -111,7 +111,8 @@ def footprint_of_command(submission: Submission) -> Footprint | None:
 def _accesses(step: Submission | Operation, arm: str | None) -> Iterator[tuple[Span, bool]]:
     match arm:
         case "put" if step.put.sequential:
-            # Any hexadecimal suffix, and the prefix, which represents such a put in a transaction.
+            # The range covers every hexadecimal suffix. It also covers the bare prefix, which
+            # `footprint_of_part` uses for a sequential put in a transaction.
             yield (step.put.key, step.put.key + b"g"), True
         case "put":
             yield (step.put.key, b""), True

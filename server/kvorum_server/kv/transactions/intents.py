@@ -73,7 +73,8 @@ class Intents:
                 elif put.lease or put.ttl_ms:
                     self._check_limits(put)
                     intents.owner = self._leases.user
-                    self._leases.reserve(put, intents.owner, 1)  # for the following checks
+                    # Count this put, so that the checks of the later puts include it.
+                    self._leases.reserve(put, intents.owner, 1)
                 intents.writes.append(intent)
         finally:
             # Undo the counting above. The caller counts the intents again if it keeps them.
@@ -103,7 +104,8 @@ class Intents:
         if not self._leases:
             return
         # A locked key cannot be deleted, so one transaction after another could keep such a key
-        # alive by locking it. The other writes detach the key from its lease.
+        # alive by locking it. Only the accesses below can do that, because any other write detaches
+        # the key from its lease.
         keys = [read.key for read in part.reads]
         keys += [write.increment.key for write in part.writes if write.HasField("increment")]
         keys += [write.put.key for write in part.writes if write.put.ignore_lease]
@@ -185,7 +187,8 @@ class Intents:
             self._append([write.put for write in part.writes if write.put.sequential])
 
     def _append(self, puts: list[Put]) -> None:
-        """Write the n-th put of every prefix at the n-th next revision, which is its suffix.
+        """Write the sequential `puts`. The n-th put of each prefix gets the n-th new revision,
+        which becomes the suffix of its key.
 
         A put with `shares_suffix` instead joins the revision of the put before it.
         """

@@ -102,7 +102,9 @@ class QueueEntry:
     """The rank before activation. It is 0 until no older reservation conflicts with this one."""
     activated_at: int = 0
     barrier: int | None = None
-    """The last log index when this entry reached the front, or None while it is not there."""
+    """The last log index when this entry reached the front of the queue, or None while it is not
+    there. The log must be applied up to this index before an activated reservation proceeds.
+    """
     is_released: bool = False
 
     @property
@@ -179,7 +181,8 @@ class LockQueue:
         entry = self._entries.get(footprint)
         is_locked = decoded.error.code == ErrorCode.LOCKED
         if is_locked and command.must_yield and level >= RESERVATION_LEVEL:
-            if not command.may_reserve:  # other clients make a reservation instead
+            # A client that can make a reservation does so instead of becoming a waiter.
+            if not command.may_reserve:
                 self.wait(footprint, log_time, has_yielded=True)
         elif is_locked and _may_block_locks(command, level):
             self.wait(footprint, log_time)
@@ -192,7 +195,8 @@ class LockQueue:
             # several attempts. Attempts that must wait again are handled above and do not count.
             entry.attempts_left -= 1
             entry.transaction = command.prepare.transaction.number or entry.transaction
-            # A decision in another group and new reads may precede the next prepare.
+            # After a prepare, the client needs longer until its next attempt: it sends the decision
+            # to another group, and may have to read the keys again.
             is_prepared = command.HasField("prepare") and not decoded.HasField("error")
             entry.extend(log_time, 4 if is_prepared else 2)
         else:
@@ -277,6 +281,7 @@ class LockQueue:
         if is_first and request.activate and not entry.rank:
             entry.rank = self._next_position()
             entry.activated_at = log_time
+            # Writes did not have to wait until now, so the barrier must be set again.
             entry.barrier = None
         end = entry.seen_at + self._transaction_ms_max
         if entry.rank:  # it is activated
@@ -483,7 +488,8 @@ def _may_block_locks(command: Submission, level: int) -> bool:
     """Return whether new locks may have to wait for `command`, which a lock has blocked."""
     if command.WhichOneof("command") in PLAIN_WRITES:
         return level >= RESERVATION_LEVEL
-    # Writing transactions could wait for each other across groups. They reserve instead.
+    # Transactions that write make reservations instead. As waiters, they could block each other in
+    # different groups.
     return command.HasField("prepare") and not command.prepare.part.writes
 
 
@@ -491,7 +497,8 @@ def _is_final(command: Submission, result: Result) -> bool:
     """Return whether `result` completes the client's operation, so that no retry or follow-up of
     `command` is expected.
 
-    For example, a client retries after a conflict, and sends a commit after a prepare.
+    For example, a client retries after a conflict or a failed compare, and sends a commit after a
+    prepare.
     """
     if result.HasField("txn"):
         return result.txn.succeeded

@@ -138,8 +138,9 @@ class Phases:
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
                 continue
-            # A group that has not pre-committed may abort on its own. After its pre-commit, the
-            # outcome depends on the other participants.
+            # A group that has not pre-committed may abort on its own. It waits while the
+            # transaction still has a reservation. After the pre-commit, the outcome depends on the
+            # other participants.
             if not phase.confirmed:
                 if number not in in_flight and not queue.is_reserved(ticket_of(number), log_time):
                     drop = Submission(drop=Drop(transaction=phase.transaction))
@@ -172,10 +173,11 @@ class Phases:
                 return Submission(drop=Drop(transaction=identity, dropped_by=group))
             is_unknown = result.error.code == INVALID_REQUEST and level >= FORGOTTEN_OUTCOME_LEVEL
             if is_unknown and identity.number in self._phases:
-                # `group` has deleted its record, after either a commit or an abort. (It can abort
-                # and notify the others before they prepare, so they may not know.) A group that
-                # decided to commit keeps that outcome until every participant has applied it. If no
-                # participant reports a commit, the transaction was therefore aborted.
+                # `group` has deleted its record, after either a commit or an abort. (The other
+                # groups may not know of an abort, because the notification can arrive before they
+                # prepare.) A group that decided to commit keeps that outcome until every
+                # participant has applied it. If no participant reports a commit, the transaction
+                # was therefore aborted.
                 in_doubt = InDoubt(group, set(self.others(identity.number)) - {group})
                 self._in_doubt[identity.number] = in_doubt
                 return in_doubt.conclusion(phase)

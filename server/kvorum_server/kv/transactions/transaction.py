@@ -126,7 +126,7 @@ class Transactions:
         self._prepared: dict[bytes, Prepared] = {}
         """The unfinished transactions, oldest first."""
         self._backlog = Backlog()
-        """Those that use two-phase commit, by primary."""
+        """The unfinished transactions that use two-phase commit, by primary."""
         for number, prepared, part in sorted(self._load_prepared(), key=lambda row: row[1].since):
             self._prepared[number] = prepared
             if number not in self._phases:
@@ -310,8 +310,8 @@ class Transactions:
         number = drop.transaction.number
         if number not in self._phases:
             return
-        # `dropped_by` is the other group that has aborted. It is 0 if the transaction's client has
-        # timed out.
+        # `dropped_by` is the other group that has aborted. It is 0 if this group aborts a stalled
+        # transaction on its own.
         if drop.dropped_by or not self._phases.has_pre_committed(number):
             self._conclude(drop.transaction, committed=False)
 
@@ -350,8 +350,8 @@ class Transactions:
         elif self.stamp > identity.not_after:
             outcome = self._outcome_without_record(identity)
             if outcome == FORGOTTEN and self.level >= FORGOTTEN_OUTCOME_LEVEL:
-                # An earlier duplicate may have committed it. Among the codes for an unknown
-                # outcome, this is the one that no client library retries.
+                # An earlier duplicate may have committed the transaction. Among the codes for an
+                # unknown outcome, STALE_SEQUENCE is the one that no client library retries.
                 raise Rejection(
                     ErrorCode.STALE_SEQUENCE,
                     "the transaction's outcome is unknown: this request to commit or abort "
@@ -440,7 +440,8 @@ class Transactions:
         * More than ``transaction_ms_max`` in the future, which is invalid: store an abort and
           return ABORTED.
         * Not passed yet: return PENDING.
-        * At most ``transaction_outcome_retention_ms`` in the past: return ABORTED.
+        * At most ``transaction_outcome_retention_ms`` in the past: return ABORTED. If that limit
+          was raised after the record could have expired, the next case applies.
         * Older: return FORGOTTEN, because the record of a commit may have been deleted.
         """
         if self._deadline_is_too_far(identity):
@@ -565,6 +566,8 @@ def _outcome_request(name: bytes, identity: TransactionId) -> DeferredRequest:
     def finish(result: Result) -> Submission | None:
         if not result.HasField("recover") or result.recover.outcome == PENDING:
             return None
+        # FORGOTTEN counts as an abort, because the primary keeps the record of a commit until every
+        # participant has finished.
         committed = result.recover.outcome == COMMITTED
         return Submission(finish=Finish(transaction=identity, committed=committed))
 

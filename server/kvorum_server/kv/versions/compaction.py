@@ -87,7 +87,7 @@ class Cleaner:
         self.intact_revision = compacted_revision
         """The oldest revision of which no row has been deleted."""
         self._holds: dict[int, int] = {}
-        """The number of holds on each revision."""
+        """The number of unreleased calls of :meth:`hold`, by revision."""
         self._overlay = overlay
         self._space = space
         self._event_prefix = table_prefix(space, Table.EVENT)
@@ -117,7 +117,7 @@ class Cleaner:
         """
 
     def hold(self, compacted_revision: int) -> None:
-        """Keep the rows of later compactions until :meth:`release`."""
+        """Keep the cleanup from passing `compacted_revision`, until :meth:`release`."""
         self._holds[compacted_revision] = self._holds.get(compacted_revision, 0) + 1
 
     def release(self, compacted_revision: int) -> None:
@@ -205,7 +205,8 @@ class Cleaner:
                 if previous < 0 and replaced:
                     self.freed_bytes += value_bytes(replaced[-REFERENCE_BYTES:])
             elif previous <= self._cleared_revision:
-                # That event is already deleted, so the history row has the value.
+                # The event of the replaced value is already deleted, so its history row has the
+                # value.
                 self.freed_bytes += max(0, len(overlay.get(replaced_key) or b"") - len(version))
             overlay.delete(replaced_key)
         if previous < 0:

@@ -19,9 +19,12 @@ class RangeCount:
         self.scanned: int | None = None
         """The size when the tracking started, or None until a scan has found it."""
         self.added = 0
+        """The net number of keys created from the start of tracking to the last call of
+        ``Counts.track``.
+        """
 
     def set_size(self, added: int, size: int) -> None:
-        """Record the `size` that the range had after `added` keys."""
+        """Record the `size` that the range had when ``self.added`` was equal to `added`."""
         self.scanned = size - added
 
 

@@ -22,7 +22,9 @@ from kvorum_server.storage.rows import (
 )
 
 CURSOR = struct.Struct(">10sI")
-"""The key of an event row, and the number of its events that remain to be listed."""
+"""The key of an event row, and a position among its events. A history query continues with the
+events before the position, and a query for changes with the event at the position.
+"""
 
 
 class EventSearch:

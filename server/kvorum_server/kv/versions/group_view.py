@@ -99,7 +99,8 @@ class GroupView:
             owner = owner_in(row, LEASE_ROW.size) if with_owners else None
             remaining_ms: int | None = None
             if with_remaining:
-                # The holder of a granted lease needs the full TTL to find the restored cluster.
+                # 0 stands for the full TTL, which the holder of a granted lease needs to find the
+                # restored cluster. A private lease therefore gets at least 1.
                 remaining_ms = max(1, deadline - self.saved.log_time) if is_private else 0
             yield encode_lease(lease, ttl_ms, is_ending, is_private, owner, remaining_ms)
 
@@ -152,7 +153,8 @@ def slices(
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
     """Return the first revision of a restored group: `now` if that exceeds `held`, the revision in
-    the backup, and otherwise ``held + bump``.
+    the backup, and otherwise ``held + bump``. `now` is a minimum revision, such as the current
+    Unix time in microseconds.
 
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)
@@ -164,7 +166,8 @@ def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0)
     """Return the initial metadata of a restored group. The log index increases by `revision_bump`;
     see ``revision_after`` for the revision.
 
-    All earlier revisions count as compacted, so that lost writes do not go unnoticed.
+    All earlier revisions count as compacted, so that a watch that resumes from the old cluster
+    fails, and its client learns that writes may have been lost.
 
     >>> restored_meta(BackupGroup(revision=7, index=9, term=3, log_time=1000), 100)
     MetaRow(index=109, term=3, stamp=1000, revision=107, compacted_revision=107, format=1)

@@ -1,8 +1,9 @@
 """Reads keys as they were at a past revision.
 
 Compacted versions of a key may still be in storage, because each replica deletes them later and at
-its own pace. They are never returned: reads below the compacted revision are rejected, and any
-other read finds a newer version of the key first.
+its own pace. They are returned only to a query with ``includes_compacted``. Other reads below the
+compacted revision are rejected, and a read at a later revision finds a newer version of the key
+first.
 
 A range read still has to step over those versions, so the number of rows that it reads differs
 between replicas. A txn must have the same result on all replicas, so its limits cannot depend on

@@ -4,8 +4,8 @@ kept.
 A write updates three tables (see ``rows``). The *current* table gets the new version. The *history*
 table gets a pointer to the replaced version. The *event* table records the change for watches.
 
-Reads of the current state never touch old versions, so they cost one lookup however often a key was
-overwritten.
+Reads of the current state never touch old versions, so their cost does not depend on how often a
+key was overwritten.
 """
 
 from collections.abc import Callable, Iterator
@@ -164,7 +164,9 @@ class Versions:
         self._offset = EVENT_ROW.size
         """The offset of the next event in the last chunk."""
         self._undo: list[tuple[bytes, bytes | None]] | None = None
+        """The previous value of each row that the open txn has written; None outside a txn."""
         self._savepoint = (0, 0, 0, 0, 0)
+        """The extent of the buffered events at ``begin_transaction``."""
         self.counts = Counts()
         self.superseded_bytes = 0
         """The stored size of the versions overwritten or deleted since this object was created."""
@@ -320,7 +322,9 @@ class Versions:
         return version
 
     def head(self, key: bytes) -> bytes | None:
-        """Like ``get``, but only the header of the result may be used. The value is not read."""
+        """Like ``get``, but only the header of the result may be used. The value table is not
+        read.
+        """
         return self._current(self._current_prefix + escape(key))
 
     def has_cached_lease(self, key: bytes) -> bool:
@@ -333,7 +337,9 @@ class Versions:
         if version is NOT_CACHED:
             version = self._overlay.get(row_key)
             if version is not None:
-                if len(version) == SUMMARY_BYTES:  # a summary lacks the position of its event
+                # A summary lacks the position of its event, which a write needs for the history
+                # row.
+                if len(version) == SUMMARY_BYTES:
                     version = with_value(self._overlay, self.space, row_key, version)
                 self._cache.put(row_key, version)
         return version
@@ -509,7 +515,9 @@ class Versions:
         if self.recent is not None:
             self.replaced[escaped, revision] = old
         if chunk == REFERENCE_CHUNK:
-            old = old[:REFERENCE_BYTES]  # results must not depend on whether the value is cached
+            # Drop a cached value. Otherwise `superseded_bytes`, which limits the steps of a delete,
+            # would depend on this replica's cache.
+            old = old[:REFERENCE_BYTES]
             # The value's row becomes history. In a reference, `offset` is the value's length.
             self._entry_bytes += offset + len(escaped)
         self.superseded_bytes += len(old)

@@ -36,7 +36,9 @@ SEARCH_ROWS_PER_KEY: Final = 4
 """The cost of passing an absent key in the walk, in rows or events of the search."""
 
 FOUND_SLICES_MAX: Final = 4
-"""Limits the keys that a search finds, in ``scan_slice_rows``, because one step sorts them."""
+"""A search is abandoned if it finds more than this many times ``scan_slice_rows`` keys, because
+they would have to be sorted in one step.
+"""
 
 ABSENT_SLICES_MAX: Final = 8
 """A short page ends after passing this many times ``scan_slice_rows`` absent keys."""
@@ -144,8 +146,8 @@ class PastRange:
         for _name, row in self._view.scan(start, table_end(space, Table.EVENT)):
             changes = events(row) if common in row else []
             for previous, key, _ in changes:
-                # Only the first change of a key that existed at the revision matters. If it is a
-                # put, a later change may still delete the key.
+                # Only the first change of a key that existed at the revision matters. Add the key
+                # even if that change is a put, because a later change may delete it.
                 if 0 < abs(previous) <= revision:
                     escaped = escape(key)
                     if self._start <= prefix + escaped < self._end:

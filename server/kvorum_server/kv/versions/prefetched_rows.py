@@ -63,6 +63,9 @@ class PrefetchedRows:
         """The depth of each row that the next ``fetch`` reads."""
         self._held_bytes = 0
         self._referenced_bytes = 0
+        """The total size of the wanted rows of the value table, which is known before they are
+        read.
+        """
 
     def is_full(self) -> bool:
         """Return whether the prefetch must end."""
@@ -137,7 +140,8 @@ class PrefetchedRows:
     def _read_in_threads(self, keys: list[bytes], depths: dict[bytes, int]) -> Iterator[None]:
         done = 0
         while done < len(keys):
-            # A summary lacks the size of its value, so these rounds start small.
+            # The sizes of the rows in the large table are unknown, because a summary lacks them.
+            # Start with few rows, so that one read does not far exceed HELD_BYTES_MAX.
             is_unsized = keys[done][PREFIX_BYTES - 1] == Table.LARGE
             round_keys = min(ROUND_KEYS, done + 8) if is_unsized else ROUND_KEYS
             part = keys[done : done + round_keys]

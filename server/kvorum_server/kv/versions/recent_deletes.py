@@ -24,7 +24,9 @@ class RecentDeletes:
         self._bytes_left = bytes_max
 
     def add(self, tombstone_key: bytes) -> None:
-        """Record a delete by the key of its history row. It may stay after a rollback."""
+        """Record a delete by the key of its history row. A rollback does not remove the record,
+        because readers need only a superset of the deleted keys.
+        """
         self._items.append(tombstone_key)
         self._bytes_left -= ITEM_BYTES + len(tombstone_key)
         while self._bytes_left < 0:

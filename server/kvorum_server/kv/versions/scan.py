@@ -34,6 +34,7 @@ MARK_KEYS: Final = 256
 """The number of keys between two marks of a count."""
 
 COUNTS_MAX: Final = 8
+"""The maximum number of ranges for which ``Marks`` keeps marks."""
 
 
 class Marks:
@@ -87,11 +88,11 @@ class Budget:
     def __init__(self, config: Config, sweep_keys: int = 0, step_keys: int = 0) -> None:
         self.keys_left = config.range_keys_max
         self.direct_keys_left = step_keys or config.range_keys_max
-        """How many of those keys the command may delete without a sweep."""
+        """How many of ``keys_left`` the command may delete without a sweep."""
         self.sweep_keys_left = sweep_keys
         """How many keys the command may delete atomically in several steps (see ``sweep``)."""
         self.step_keys_left = self.direct_keys_left
-        """How many of those keys the first step may delete from ranges, from feature level 7."""
+        """How many keys the first step of a sweep may delete from ranges, from feature level 7."""
         self.step_bytes = 0
         """The size of the versions that the first step has deleted."""
         self.old_bytes = 0
@@ -99,6 +100,7 @@ class Budget:
         self.items_left = config.scan_page_keys_max
         self.bytes_left = config.scan_page_bytes_max
         self._spent = False
+        """Whether ``take`` has accepted an item."""
         self._total = self.keys_left + self.step_keys_left + self.items_left
 
     def limit_to_step(self) -> None:

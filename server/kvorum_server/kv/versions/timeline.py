@@ -1,7 +1,8 @@
 """Records when and by whom each revision was written. From feature level 6.
 
 The leader puts its wall-clock time before the commands of a log entry. Each event row of that entry
-then ends with an ``EventTrailer``. Only ``timeline_queries`` uses these times.
+then ends with an ``EventTrailer``. These times are only reported; they never affect the result of a
+command.
 
 Clocks can be wrong, so the times may decrease. A *run* is a sequence of revisions whose times do
 not. Each trailer names the first revision of its run, so a time can be found by binary search.
@@ -105,7 +106,8 @@ class Timeline:
         has_time = has_time and payload[0] == TIME_TAG
         self.time_us = ENTRY_TIME.unpack_from(payload)[1] if has_time else 0
         if revision == compacted:
-            # The result must not depend on compacted rows.
+            # Ignore the previous trailer, whose revision is compacted. The new trailer must be the
+            # same on all replicas, whichever compacted rows they still have.
             self._last = EventTrailer()
             self._last_revision = revision
             self._total_bytes = 0
@@ -136,6 +138,7 @@ class Timeline:
             self.author = Author(user=user, range_delete=submission.delete_range.id)
             return
         if arm == "lease_revoke":
+            # The revocation of another user's lease runs without a user, but still has an author.
             user = user or submission.author
         if user != self._user:
             self._user = user

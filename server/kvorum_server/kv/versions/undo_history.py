@@ -38,12 +38,13 @@ class UndoHistory:
         self._versions = versions
         self._view = view
         self.age_ms = config.undo_age_ms if config.undo_bytes_max else 0
-        """0 if undo is disabled."""
+        """How long revisions are kept for undo, or 0 if undo is disabled."""
         self._oldest = StoredEntry()
         self._oldest_after = self._timed_revision = -1
         """The compacted revisions for which ``_oldest`` and ``_time_us`` are cached."""
         self._time_us = 0
         self.budget_bytes = config.undo_bytes_max
+        """This partition's share of ``undo_bytes_max``; set by ``multigroup/space.py``."""
 
     def size_bytes(self) -> int:
         """Return the uncompressed size of the history, without entries from below level 7."""
@@ -63,7 +64,8 @@ class UndoHistory:
         """Return the part of `age_ms` that fits the budget, at the rate of the retained history."""
         size_bytes = self.size_bytes()
         oldest = self._oldest_entry()
-        # A history that is new, or was compacted by a user, is short for another reason.
+        # Assume that the budget limits the history only if it was compacted and uses over half of
+        # the budget. Otherwise it may be short because it is new, or a user has compacted it.
         is_limited = self._versions.compacted_revision and 2 * size_bytes > self.budget_bytes
         if not is_limited or not oldest.has_size:
             return self.age_ms

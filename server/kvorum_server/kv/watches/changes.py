@@ -91,9 +91,10 @@ class Changes:
         self._versions.recent = []
         self._versions.replaced = {}
         self._recent_from = self.next_position
-        # Update this only now, after the buffered events were delivered. Otherwise a compaction in
-        # the same batch of log entries could fail a watch that was up to date. The delay is safe,
-        # because compacted data is not deleted until a later iteration of the node's main loop.
+        # Update these revisions only now, after the buffered events were delivered. Otherwise a
+        # compaction in the same batch of log entries could fail a watch that was up to date. The
+        # delay is safe, because compacted data is not deleted until a later iteration of the node's
+        # main loop.
         self.oldest_revision = self._versions.compacted_revision + 1
         self.visible_revision = self._versions.visible_revision
 
@@ -110,7 +111,8 @@ class Changes:
         start = self._event_prefix + EVENT_KEY.pack(position[0], 0)
         last_revision = number = 0
         # Within a large revision, resume at the last marked row instead of decoding all earlier
-        # rows again. The loop increments `number` before it uses it.
+        # rows again. `_event_end` sorts after every row key, so the search includes a mark at
+        # `position`. The loop increments `number` before using it, hence the subtraction.
         marks_before = bisect_right(self._marks, (position, self._event_end))
         if marks_before and self._marked_revision() == position[0]:
             (last_revision, number), start = self._marks[marks_before - 1]
@@ -175,6 +177,7 @@ class Changes:
             return None
         recent = self._versions.replaced.get((escape(key), position[0]))
         # Release 0.2.0 admitted txns that put a key and then deleted it in the same revision.
+        # `recent` is then the version of that put, so the earlier one must come from the history.
         if recent is not None and mod_revision(recent) < position[0]:
             return self.complete(key, recent)
         return self._history.version_at(self._engine, key, position[0] - 1)

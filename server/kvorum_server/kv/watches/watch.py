@@ -23,6 +23,7 @@ from kvorum_server.kv.watches.watch_index import WatchIndex
 from kvorum_server.storage.time_slice import TimeSlice
 
 NO_POSITION: Position = (REVISION_MAX + 1, 0)
+"""A position after all events."""
 
 EFFORT_BYTES = 256
 """The bytes of queued events that cost one unit of the effort in ``GroupWatches.advance``."""
