@@ -11,6 +11,7 @@ from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.overlay import Overlay
+from kvorum_server.storage.record import entry_checksum
 from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.types import CATALOG_GROUP, EntryKind
 
@@ -65,7 +66,8 @@ def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica
 def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
     _finish_entry(machine)  # the stored state may be in the middle of a sweep
     for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
-        if entry.index in replica.skipped:
+        # A new leader may have replaced the entry that the operator marked.
+        if replica.skipped.get(entry.index) == entry_checksum(entry):
             entry = replace(entry, kind=EntryKind.NO_OP, payload=b"")
         machine.apply(entry)
         _finish_entry(machine)
