@@ -138,6 +138,10 @@ class Settings:
             for name, path in paths.items()
             if path is not None
         }
+        if self.transport is not None:
+            given[TRANSPORT_VARIABLE] = self.transport
+        if self.balancing is not None:
+            given[BALANCING_VARIABLE] = self.balancing
         if self.user is not None:
             given[USER_VARIABLE] = self.user
             if os.environ.get(TOKEN_VARIABLE):

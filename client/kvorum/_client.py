@@ -141,7 +141,8 @@ class AsyncClient(
         user: The user to log in as. Defaults to `KVORUM_USER`. Without a password, the client must
             present this user's certificate.
         password: The user's password. Defaults to `KVORUM_PASSWORD_FILE` or `KVORUM_PASSWORD`.
-        password_file: A file to read the password from. It is read again when a login fails.
+        password_file: A file to read the password from. A regular file is read again after a
+            rejected password.
         token: A token from an earlier login, instead of a password. Defaults to `KVORUM_TOKEN`.
         namespace: A prefix for all keys, and for the names of locks, queues and similar objects.
             With `namespace="team-a"`, `kv.put("x", ...)` writes `team-a/x`, and `kv.scan()` reads

@@ -36,6 +36,7 @@ _STYLES = {
     HEALTHY: "green",
     "starting": "yellow",
     "catching up": "yellow",
+    "draining": "yellow",
     "leaving": "yellow",
     "expected": "yellow",
 }
@@ -284,5 +285,5 @@ def table_of(*columns: str) -> Table:
 
 
 def _styled(state: str) -> str:
-    style = _STYLES.get(state, "red")
+    style = _STYLES.get(state.partition(",")[0], "red")  # as in "expected, replaces n1"
     return f"[{style}]{escape(state)}[/]"

@@ -49,13 +49,14 @@ class TxnMethods(ClientBase):
     ) -> TxnResult:
         """Evaluate conditions and run one of two lists of operations, in one atomic step.
 
-        All keys must be in one partition; give them a common `{tag}`. Each of `when`, `then` and
-        `otherwise` can have at most 128 elements. Use `transaction` for more, or for keys in
-        several partitions. If an operation fails, its error is raised and no operation is applied.
+        All keys must be in one partition; give them a common `{tag}`. By default, each of `when`,
+        `then` and `otherwise` can have at most 128 elements. Use `transaction` for more, or for
+        keys in several partitions. If an operation fails, its error is raised and no operation is
+        applied.
 
-        The results share a limit of 1 MiB and 1000 items. A `Scan` that reaches it sets `more`. A
-        `Get` that exceeds it raises `LimitExceeded`. Older clusters (below feature level 5) do not
-        reject such a `Get`, so the client fetches the missing value in an extra request.
+        The results share a limit, by default 1 MiB and 1000 items. A `Scan` that reaches it sets
+        `more`. A `Get` that exceeds it raises `LimitExceeded`. Older clusters (below feature level
+        5) do not reject such a `Get`, so the client fetches the missing value in an extra request.
 
         Args:
             when: The conditions; see `value`, `version`, `create_revision` and `mod_revision`.

@@ -498,8 +498,8 @@ class RecipeMethods(KeyValue):
             cancel_on_loss: Cancel the `async with` block when the lease is lost. Not supported by
                 the blocking `Client`.
             retry_delay: The seconds for which a job is delayed after its block has raised. The
-                delay doubles with each delivery, up to ten minutes, and is randomly extended by up
-                to 25%. Other jobs are not delayed.
+                delay doubles with each delivery, up to ten minutes or `retry_delay` if that is
+                longer, and is randomly extended by up to 25%. Other jobs are not delayed.
             deliveries_max: The number of deliveries after which a job is kept as failed.
 
         Returns:

@@ -76,6 +76,8 @@ async def apply_txn(client: TransactionMethods, txn: Txn, holding: Holding = Non
                 "into smaller txns or do not use a nested txn"
             ) from None
 
+    assert not any(compare.message.range_end for compare in txn.when), "a condition has a range"
+
     async def run_branch(t: Transaction) -> TxnResult:
         items = [(compare, await t.get(compare.message.key)) for compare in txn.when]
         succeeded = all(_holds(compare, item) for compare, item in items)

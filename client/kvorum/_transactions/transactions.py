@@ -288,7 +288,7 @@ class Transaction:
 
         The commit fails if another client changes the part of the range that was consumed, or adds
         a key to it. Stop early or set `limit` to reduce conflicts. A transaction can scan about
-        1000 keys per partition.
+        1000 keys per partition, unless the server's `range_keys_max` is changed.
 
         Args:
             start: The first key of the range. Defaults to the start of the key space.

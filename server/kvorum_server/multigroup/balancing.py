@@ -7,6 +7,7 @@ With one partition, its leader should also lead the catalog, so that only one no
 cluster sends heartbeats.
 """
 
+import math
 from collections.abc import Collection
 
 from kvorum_proto.command_pb2 import Submission
@@ -73,7 +74,7 @@ class Balancing:
         }
         # Replicas move off a node that has been absent for `node_absence_ms_max`. A new catalog
         # leader measures each absence from zero again, so data may move late but never early.
-        absence_ticks_max = self._config.node_absence_ms_max // self._config.tick_ms
+        absence_ticks_max = math.ceil(self._config.node_absence_ms_max / self._config.tick_ms)
         lost = {
             member
             for member, since in self._absent_since.items()

@@ -26,3 +26,8 @@ def test_given_endpoints_are_followed_by_current_members(
     endpoints.learn(first.split())
     endpoints.learn(last.split())
     assert endpoints.variables["KVORUM_ENDPOINTS"] == typed + added
+
+
+def test_transport_and_balancing_options_reach_child_processes() -> None:
+    variables = Settings(transport="grpc", balancing="round_robin").variables
+    assert (variables["KVORUM_TRANSPORT"], variables["KVORUM_BALANCING"]) == ("grpc", "round_robin")
