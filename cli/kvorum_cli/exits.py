@@ -33,7 +33,7 @@ ARCHIVE_HINT = "for older changes, search an archive with 'kvorum history --from
 
 
 class Exit(IntEnum):
-    """The exit codes of all commands, documented in ``docs/reference/cli.md``."""
+    """The exit codes of all commands."""
 
     OK = 0
     NOT_FOUND = 1

@@ -29,7 +29,7 @@ def locks(context: click.Context) -> None:
 def list_locks(name: str | None) -> None:
     """List holders and waiters.
 
-    AGE counts from the request. Without NAME, all that you may read are listed.
+    AGE is the time since the client's request. Without NAME, lists every lock that you may read.
     """
     found = call(lambda client: client.locks(None if name is None else name_of(name)), name or "")
     if settings().json:

@@ -1,7 +1,7 @@
-"""The file format of a segment. It has the preamble and the blocks of a backup file.
+"""The file format of an archive's segment. It has the preamble and the blocks of a backup file.
 
 A HEADER block (a ``SegmentHeader``) is followed by CHANGES blocks and an empty TRAILER. A CHANGES
-block holds a ``ChangePage``, and its count is the number of the partition.
+block holds a ``ChangePage``, and its ``count`` field holds the partition's group id.
 """
 
 from collections.abc import Iterator

@@ -273,7 +273,7 @@ def _history_metrics(status: StatusResponse) -> Iterator[Metric]:
         ),
         (
             "undo_reach_seconds",
-            "Part of that age that fits the budget.",
+            "Age of the history that fits the undo budget.",
             lambda group: group.undo_reach_seconds,
         ),
     )
@@ -299,7 +299,7 @@ def _archive_metrics(status: StatusResponse) -> Iterator[Metric]:
         ),
         (
             "damaged",
-            "1 if the follower has found a missing or corrupt object within the retention.",
+            "1 if 'backup follow' has found a missing or corrupt object within the retention.",
             lambda archive: bool(archive.damage),
         ),
         (

@@ -161,6 +161,7 @@ class Checkpoints:
         applied = tuple((replica.group, index) for replica, index in saved)
         # This record and the log compactions below are stored in one atomic write.
         outbox.records.append(CheckpointTaken(applied))
+        # The groups share `log_bytes_max` for the entries that they keep for lagging followers.
         sizes = [replica.consensus.log_bytes for replica in self._replicas.values()]
         bytes_max = largest_cap(sizes, self._config.log_bytes_max)
         for replica, index in saved:

@@ -234,7 +234,7 @@ class ReplicaRegistry:
         outbox.transitions.append(replica.transition("snapshot installed", {"index": meta.index}))
 
     def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
-        """Return whether this node has removed `replica` of `group`, or has had a higher id."""
+        """Return whether this node has removed `replica` of `group`, or has had a later one."""
         present = self.by_group.get(group)
         # The ids below that of the present replica can never be used on this node again.
         known = self.retired.get(group, 0) if present is None else present.replica - 1

@@ -90,7 +90,7 @@ class _Copy:
 
 
 class _Rows(NamedTuple):
-    """The rows of a copy at some log index, with any large delete completed."""
+    """The rows of a copy at some log index, with any sweep completed."""
 
     source: RowSource
     space: int

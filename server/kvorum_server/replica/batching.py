@@ -299,7 +299,10 @@ def _needs_level(features: str, needed: int, level: int) -> Error:
 
 
 def only_renewals(admitted: Admitted) -> Admitted:
-    """Return an urgent batch unchanged if it only renews leases, or else reject all of it."""
+    """Return an urgent batch unchanged if it only renews leases, or else reject all of it.
+
+    Urgent batches are exempt from the overload limit, so other commands must not use them.
+    """
     if all(
         submission.WhichOneof("command") == "lease_keep_alive"
         for submission in admitted.submissions
@@ -379,8 +382,7 @@ class Batcher:
     def set_limits(self, config: Config) -> None:
         """Derive the weights from the cluster's limits."""
         self._range_weight = config.range_keys_max
-        # A sweep is a delete in several steps (`kv/commands/sweep.py`). A command that may start
-        # one needs an entry of its own.
+        # A command that may start a sweep needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
         # A lease with few keys needs a sweep too if they have large values that were written below
         # feature level 6.

@@ -187,7 +187,7 @@ class SnapshotReceiver:
         """The ticks since the last chunk was accepted."""
 
     def accept(self, chunk: SnapshotChunk) -> tuple[Row, ...] | None:
-        """Verify `chunk`, and return the rows to store. Their keys lack the space.
+        """Verify `chunk`, and return the rows to store. Their keys have no space prefix.
 
         Return () for a duplicate or out-of-order chunk, and None for a corrupt one.
         """

@@ -99,7 +99,9 @@ class Listener:
         self._sockets: list[socket.socket] = []
         self._unauthenticated = unauthenticated
         self.unfreed: WeakSet[object] = WeakSet()
-        """The closed connections and their protocols that await the garbage collector."""
+        """The closed connections and protocols that are still in memory. If they accumulate,
+        ``node/cycle_collector.py`` runs the garbage collector.
+        """
 
     async def start(self, address: str) -> None:
         """Start accepting connections. Raise PortInUse if `address` cannot be bound."""
