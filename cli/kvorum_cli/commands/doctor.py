@@ -44,7 +44,7 @@ LOCKS_SECONDS_MAX = 60.0
     "--data",
     type=UserPath(path_type=Path, file_okay=False),
     metavar="DIR",
-    help="Current or planned data directory of a node on this machine. [here]",
+    help="Current or planned data directory of a node on this machine. [./kvorum-data]",
 )
 def doctor(data: Path | None) -> None:
     """Check this machine and the cluster for problems.

@@ -133,7 +133,7 @@ class Expiries:
         self._client = client
         self._stale = stale
         self._shared: dict[int, int] = {}
-        """The remaining seconds of each shared lease, so that all its keys get the same TTL."""
+        """The remaining seconds of each granted lease, so that all its keys get the same TTL."""
 
     async def entries(self, items: list[Item]) -> list[FileEntry]:
         """Return `items` with their TTLs, without the keys that have expired since the scan."""
@@ -182,5 +182,6 @@ class Expiries:
             lease = current.lease
             if not lease:
                 return FileEntry(item.key, item.value)
-        # The key is rewritten faster than its lease can be read, so it needs only a short TTL.
+        # The key is rewritten faster than its lease can be read, so its TTL is unknown. Export the
+        # shortest TTL, because the scanned value has been overwritten anyway.
         return FileEntry(item.key, item.value, 1)

@@ -68,7 +68,7 @@ class Writer:
         for batch in batches(entries):
             try:
                 await self._write_batch(partition, batch)
-            except LeaseMissing:  # a copy expired, for example while this process was paused
+            except LeaseMissing:  # a copied lease expired, perhaps while this process was paused
                 await self._write_after_renewal(partition, batch)
             deleted = sum(entry.value is None for entry in batch)
             self._progress.deleted += deleted

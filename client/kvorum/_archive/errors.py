@@ -1,4 +1,4 @@
-"""The kinds of errors of an archive. `store` and `lookup` define more specific ones."""
+"""The base classes of archive errors. `store` and `lookup` define more specific ones."""
 
 from kvorum._errors import KvorumError
 

@@ -383,8 +383,9 @@ class Watch:
         """The position of this watch: the revision at which to resume, by partition number.
 
         Pass it as `from_revision` to a new watch; it survives a round trip through JSON. The new
-        watch misses nothing, including the event that was just delivered. It may repeat the events
-        of that one revision, because a txn can produce several events with the same revision.
+        watch misses nothing. It repeats the event that was just delivered, because the application
+        may still be processing it. It may also repeat other events of that revision, because a txn
+        can produce several events with the same revision.
         """
         if self._reader is None:
             return {} if isinstance(self._from_revision, int) else _as_places(self._from_revision)

@@ -114,7 +114,6 @@ class AccountTable:
         return len(_administrators(self.users.values(), self.roles))
 
     def roles_of(self, user: User) -> list[Role]:
-        """Return the roles of `user`."""
         return [self.roles[name] for name in user.roles]
 
     def name_of(self, number: int) -> str | None:

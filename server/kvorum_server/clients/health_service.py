@@ -95,7 +95,7 @@ def _first_field(payload: bytes) -> bytes:
 
 async def _service_in(request: bytes, context: ServicerContext) -> str:
     try:
-        # Only short names can match, and a watch keeps the name.
+        # Truncate the name, because a watch keeps it in memory. No service has such a long name.
         return str(HealthCheckRequest.FromString(request).service)[:200]
     except DecodeError:
         await context.abort(

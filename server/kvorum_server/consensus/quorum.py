@@ -48,8 +48,6 @@ def election_quorum(configuration: Configuration, voters: int) -> int:
     voters. An election then needs N - W + 1 of the N voters, so that it overlaps every write quorum
     (Howard, Malkhi and Spiegelman, "Flexible Paxos", 2016).
 
-    During a membership change, call this function separately for the old and the new voters.
-
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
     >>> write_quorum(five, 5), election_quorum(five, 5)
     (2, 4)
@@ -62,9 +60,7 @@ def election_quorum(configuration: Configuration, voters: int) -> int:
 
 
 def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
-    """Return the sets of voters that must each reach a quorum. During a membership change (joint
-    consensus), these are the new and the old set. Otherwise there is only one set.
-    """
+    """Return the sets of voters that must each reach a quorum."""
     if configuration.is_joint:
         return (configuration.voters, configuration.outgoing)
     return (configuration.voters,)

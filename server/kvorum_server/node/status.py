@@ -269,7 +269,6 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
 
 
 def group_status(replica: Replica, leader: str, backup_at: float, fitness: Fitness) -> GroupStatus:
-    """Return the status of one replica."""
     status = replica.consensus.status()
     machine = replica.machine.status()
     check_result = replica.state_check.last_result

@@ -22,7 +22,7 @@ TOKEN_MS = 3_600_000
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run ``kvorum-server token``, which prints only a login token with all permissions."""
+    """Run ``kvorum-server token``. Standard output contains only the token."""
     options = ToolOptions(
         "token",
         "Print a token with all permissions, valid for one hour. Restart the node, then run "

@@ -586,7 +586,6 @@ class CatalogMachine:
         return [self.roster.members[identity] for identity in sorted(self.roster.members)]
 
     def placement(self, group: GroupId) -> Placement:
-        """Return the placement of `group`."""
         return self.roster.placements[group]
 
     @property

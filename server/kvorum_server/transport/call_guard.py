@@ -1,8 +1,7 @@
 """Decides whether a client may call a method when authentication is enabled.
 
-The table ``REQUIREMENTS`` lists the permission that each method or HTTP path requires. The same
-table applies to gRPC, HTTP and the frame protocol. A test compares it with the table in
-``docs/operate/security.md``.
+The table ``REQUIREMENTS`` applies to gRPC, HTTP and the frame protocol alike. A test compares it
+with the table in ``docs/operate/security.md``.
 
 A call can carry many requests, such as reads and writes of keys. ``multigroup/access.py`` checks
 the permissions for each of those requests.
@@ -151,7 +150,7 @@ def requirement_of(method: str) -> Capability | NoLogin | Unlisted | None:
 
 
 class CallGuard:
-    """Authenticates and authorizes callers. ``write_audit`` writes to the audit log."""
+    """Authenticates and authorizes callers, and records denials in the audit log."""
 
     def __init__(self, access: Access, write_audit: AuditWriter) -> None:
         self._access = access

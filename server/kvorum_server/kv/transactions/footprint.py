@@ -35,7 +35,6 @@ class KeySet(NamedTuple):
 
 
 def key_set(spans: Iterable[Span]) -> KeySet:
-    """Return the keys of `spans`."""
     unique = frozenset(spans)
     keys = frozenset(key for key, end in unique if not end)
     return KeySet(keys, frozenset(span for span in unique if span[1]))

@@ -540,7 +540,6 @@ class Versions:
 def fill_item(
     item: Item | EtcdItem, key: bytes, version: bytes, *, keys_only: bool = False
 ) -> None:
-    """Fill in `item` from `key` and its `version`."""
     create_revision, revision, number, lease = SUMMARY.unpack_from(version)
     item.key = key
     if not keys_only:

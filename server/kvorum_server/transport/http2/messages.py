@@ -30,7 +30,9 @@ WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
 """The ``wbits`` argument of zlib, by the name of the compression in ``grpc-encoding``."""
 
 MEMBERS_MAX: Final = 256
-"""The most gzip members in one request. Empty members cost CPU time, but have no size to limit."""
+"""The most gzip members in one request. An empty member costs CPU time but produces no output, so
+the limit on the decompressed size does not cover it.
+"""
 INFLATE_STEP_BYTES: Final = 16 << 10
 
 UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}

@@ -58,7 +58,9 @@ class Stepper:
     ) -> None:
         self._work = work.__await__()
         self._failed: Callable[[Exception], None] | None = failed
-        """None once the coroutine has ended, which also breaks the cycle with its call."""
+        """None once the coroutine has ended. This breaks a reference cycle, because `failed` is a
+        method of the gRPC call that owns this stepper.
+        """
         self._awaited: Any = None
         self._must_cancel = False
 
