@@ -24,7 +24,7 @@ Call = Callable[[], Awaitable[object]]
 VALUES = 64
 """The number of distinct values that the puts write."""
 PATTERN_LENGTH = 4099
-"""The period of the mix of gets and puts. It is prime, so that a key gets both operations."""
+"""The number of calls after which the random mix of gets and puts repeats."""
 FAILURE_PAUSE_SECONDS = 0.02
 
 

@@ -29,7 +29,8 @@ def locks(context: click.Context) -> None:
 def list_locks(name: str | None) -> None:
     """List holders and waiters.
 
-    AGE is the time since the client's request. Without NAME, lists every lock that you may read.
+    AGE is the time since the client's request; '>' marks a lower bound, because the history has
+    been compacted. Without NAME, lists every lock that you may read.
     """
     found = call(lambda client: client.locks(None if name is None else name_of(name)), name or "")
     if settings().json:

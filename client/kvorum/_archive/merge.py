@@ -116,8 +116,9 @@ class Merge:
 
     def _log_times(self, changes: SelectedChanges) -> dict[int, int]:
         """Return a lower bound of each partition's log time at `time_us`."""
-        # A restart or a disk snapshot sets the log time back to that of the last entry. New leases
-        # count from there, so an earlier reading must not override or exceed a later one.
+        # A restart or a disk snapshot sets the log time back to that of the last entry, and new
+        # leases count from there. The last log time before `time_us` therefore replaces that of
+        # the previous segment even if it is lower, and is capped by the log times that follow.
         reached = self._previous_log_times() | changes.log_times
         log_times = {}
         for group, end in enumerate(self.target.groups, 1):
@@ -160,6 +161,8 @@ class Merge:
         earliest = log_times[saved.group]
         ms_until_end = (self.target.time_us - self.time_us) // 1000
         saved.log_time = max(earliest, end.log_time - ms_until_end)
+        # Session ids are derived from log indexes, so a restore must skip those that were used.
+        # Segments do not record the index, so estimate one entry for each revision.
         saved.index += max(0, end.through - saved.revision)
         saved.revision = end.through
         return saved

@@ -362,8 +362,8 @@ class UserMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: `serial` is invalid, the cluster is below feature level 5, or `undo` is
-                given for a certificate that is not revoked.
+            InvalidRequest: `serial` is invalid, a connected node uses the certificate, the cluster
+                is below feature level 5, or `undo` is given for a certificate that is not revoked.
 
         Example::
 

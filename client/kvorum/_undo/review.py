@@ -114,7 +114,9 @@ class _Target:
         return change.time_us - self.time_us
 
     async def check_mistake(self) -> None:
-        """Warn if the target is itself the last change of a selected key."""
+        """Warn if the target is itself the last change of a selected key. The user probably named
+        the change to undo, but a revert to that point keeps it.
+        """
         async for change in changes_between(self.timeline, self.time_us - 1, self.time_us):
             if self._distance(change) == 0 and change.item.key in self.selection:
                 if await _last_change(self.timeline, change.item.key) == change:

@@ -3,6 +3,9 @@
 The node moves the configuration of each group that it leads towards the catalog's placement,
 reports the result, and deletes its removed replicas. Reports go to the catalog's leader (see
 ``group_requests.py``), and are retried until the catalog shows their effect.
+
+The same periodic check also balances leaders, releases the leases of removed users, and updates the
+catalog's feature level, limits, tokens and backup times.
 """
 
 from collections.abc import Collection, Sequence
@@ -262,7 +265,10 @@ class MembershipManager:
                     self._balancing.stop_planning()
 
     def _successor(self, replica: Replica, catalog: CatalogMachine) -> NodeId | None:
-        """Return the node that should take over the leadership from `replica`, or None."""
+        """Return the node that should take over the leadership from `replica`, or None.
+
+        ``balancing.py`` explains the two cases.
+        """
         roster = catalog.roster
         if not replica.is_leader:
             return None

@@ -121,7 +121,7 @@ class InvalidRow(Exception):
 
 
 class RowCheck:
-    """Verifies the rows of one replica. Afterwards, ``counts`` has the row count of each table.
+    """One pass over the rows. After ``run``, ``counts`` has the row count of each table.
 
     It checks these conditions:
 
@@ -213,7 +213,7 @@ class RowCheck:
             self._report(key, f"the {table} row has an invalid length: {error}")
 
     def _search_events(self) -> None:
-        """Report each version that has no event. The search is slow."""
+        """Report each version that has no event."""
         for table, check in (
             (Table.CURRENT, self._event_of_current),
             (Table.HISTORY, self._event_of_pointer),
@@ -666,8 +666,8 @@ class RowCheck:
         return any(event[1:] == wanted for _, row in entry_rows for _, event in _events(row))
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
-        """Return the encoded (key, version) of the event at `chunk` and `offset` in the entry that
-        wrote `revision`, or None.
+        """Return the escaped key and version of the event at `chunk` and `offset` in the entry
+        that wrote `revision`, or None.
         """
         prefix = self._event_prefix
         end = table_end(self._space, Table.EVENT)

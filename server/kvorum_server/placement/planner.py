@@ -27,8 +27,7 @@ Targets = Mapping[GroupId, Sequence[NodeId]]
 def ring_nodes(
     roster: Roster, *, replicas: int, able: Collection[NodeId], lost: Collection[NodeId]
 ) -> tuple[RingNode, ...]:
-    """Return the nodes to put on the consistent hashing ring, which assigns partitions to nodes.
-    The order is deterministic. Non-voting members (learners) are never included.
+    """Return the nodes to put on the ring, in a deterministic order and without learners.
 
     `able` are the nodes that are connected and have free disk space. Any other node is included
     only if it is already a voter of a partition, and is marked to accept no new replicas.
@@ -49,8 +48,7 @@ def ring_nodes(
             identity, member.ring_number, member.zone, member.weight or 1, accepts=accepts
         )
         is_departing = member.leaving_since or member.draining or identity in lost
-        # A member that is briefly absent or has a full disk stays on the ring if it has replicas.
-        # It keeps those replicas, so a restart moves no data.
+        # A holder that is not `able` keeps its replicas, so that a restart moves no data.
         is_unusable = not accepts and identity not in holders
         if is_departing or is_unusable:
             departing.append(node)

@@ -54,13 +54,18 @@ def mirrored_with_repairs(directory: Path, scratch: Path | None = None) -> Itera
 
 
 def repair(directory: Path, scratch: Path | None = None) -> None:
-    """Undo the changes of the MANIFEST that a power loss has interrupted. Raise OSError."""
+    """Undo the changes of the MANIFEST that a power loss has interrupted.
+
+    Raise EngineDamage if a file cannot be read, and OSError for other I/O errors.
+    """
     for name, content in _repairs(directory, scratch).items():
         write_durably(directory / name, content)
 
 
 def undo_interrupted_creation(directory: Path) -> None:
-    """Let RocksDB create the database again if it has no MANIFEST and no table. Raise OSError."""
+    """Delete CURRENT if there is no MANIFEST and no table, so that RocksDB creates the database
+    again. Raise OSError if that fails.
+    """
     if not any(directory.glob(_MANIFESTS)) and not any(directory.glob("*.sst")):
         (directory / ENGINE_FILE).unlink(missing_ok=True)
 

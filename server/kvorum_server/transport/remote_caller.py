@@ -11,10 +11,7 @@ NO_NAMES = Names()
 
 @dataclass(frozen=True, slots=True)
 class RemoteCaller:
-    """The address, TLS status and credentials of the client that makes a call.
-
-    ``token`` is the token presented for this call.
-    """
+    """The address, TLS status and credentials of the client that makes a call."""
 
     address: str
     """The client's network address, as ``host:port``."""

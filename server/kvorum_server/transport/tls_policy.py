@@ -13,6 +13,7 @@ PROBES = ("grpc.health.v1.Health/", "/livez", "/readyz")
 
 
 HOSTS_REPORTED_MAX = 256
+"""The number of remembered hosts. One more clears them all, so a host may be reported again."""
 
 
 class PlainHosts:
@@ -23,7 +24,7 @@ class PlainHosts:
         self._reported: set[str] = set()
 
     def add(self, host: str) -> None:
-        """Report `host`, unless it is among the up to HOSTS_REPORTED_MAX remembered hosts."""
+        """Report `host`, unless it was reported recently."""
         if host not in self._reported:
             if len(self._reported) >= HOSTS_REPORTED_MAX:
                 self._reported.clear()
