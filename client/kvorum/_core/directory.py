@@ -78,8 +78,6 @@ class Directory:
         """The highest feature level that any node has reported, or 0 if it is unknown."""
         self._catalog_index = -1
         """The catalog's log index at which the newest partition table was read."""
-        self.has_costly_dials = False
-        """Whether a connection costs its node much CPU time, as a TLS handshake does."""
 
     # --- Cluster information ---
 
@@ -259,55 +257,19 @@ class Directory:
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
             return link.is_avoided(now), has_no_replica
 
-        idle = [link for link in links if link.state is LinkState.IDLE]
-        if self._must_wait_for_hint(route, now):
-            # A failed node is still dialled, because it may have returned and know the leader.
-            idle = [link for link in idle if link.failures]
         order = [(route.cursor + step) % len(links) for step in range(len(links))]
         for position in sorted(order, key=cost):
             link = links[position]
             opening = link.state is LinkState.OPENING and now - link.changed_at < PROBE_SECONDS
-            may_dial = link in idle and link.dialable(now)
-            if opening or link.state is LinkState.READY or may_dial:
+            if opening or link.state is LinkState.READY or link.dialable(now):
                 route.cursor = position + 1
                 route.steps += 1
                 route.set_target(link, now, trusted=False)
                 return link
-        retry_times = [link.retry_at for link in idle]
+        retry_times = [link.retry_at for link in links if link.state is LinkState.IDLE]
         delay = SEARCH_SECONDS + self.overload_delay(now)
         route.search_at = max(min(retry_times, default=0.0), now + delay)
         return None
-
-    def _must_wait_for_hint(self, route: Route, now: float) -> bool:
-        """Return whether to wait until a node names the leader, instead of dialling another one.
-
-        After a failover, all clients reconnect together, and their handshakes queue. Dialling every
-        replica would multiply that work. It is also unnecessary once the untried replicas are a
-        minority, because a leader then needs the vote of a node that the client already tries.
-        """
-        if not self.has_costly_dials or route.any_replica:
-            return False
-        # The hint may never come: this client may be unable to reach the node that voted, or its
-        # list of replicas may be outdated. Stop waiting when an election should have ended, or
-        # before the call times out.
-        if route.steps >= FAST_STEPS or route.has_used_half_of_timeout(now):
-            return False
-        replicas = self.replicas(route.group)
-        working = [link for link in replicas if not link.failures and not link.suspect]
-        untried = [link for link in working if link.state is LinkState.IDLE]
-        # Exactly half is too many, because one replica may be a learner, which does not vote.
-        return len(untried) < len(working) and 2 * len(untried) < len(replicas)
-
-    def scatter(self, route: Route, lost: Link) -> None:
-        """Start the next search of `route` at a random node other than that of `lost`.
-
-        All clients lose a failed leader together, and would otherwise dial the same node first.
-        That matters only if `has_costly_dials` is set.
-        """
-        links = self._links.values()
-        positions = [position for position, link in enumerate(links) if link is not lost]
-        if self.has_costly_dials and positions:
-            route.cursor = positions[int(self._jitter() * len(positions))]
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
         """Choose the next target after `link` has rejected a request, preferably the leader that

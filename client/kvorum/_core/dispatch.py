@@ -263,10 +263,6 @@ class Dispatcher:
         if not link.unwanted:
             self.directory.names.refresh_soon(now)
         self._log_broken(link, reason)
-        if link.state is LinkState.READY:
-            for route in self._routes.values():
-                if route.target is link:
-                    self.directory.scatter(route, link)
         lost = link.become_idle(reason, now, self._jitter())
         self._drop_target(link, now)
         to_resend: list[Request] = []

@@ -104,11 +104,6 @@ class Route:
     def has_work(self) -> bool:
         return bool(self.commands or self.queries or self.urgent)
 
-    def has_used_half_of_timeout(self, now: float) -> bool:
-        """Return whether the first call of any queue has less than half of its time left."""
-        calls = [queue[0] for queue in (self.urgent, self.commands, self.queries) if queue]
-        return any(call.deadline - now < call.timeout / 2 for call in calls)
-
     def enqueue(self, call: Request) -> None:
         call.queued = True
         self._queue_of(call).append(call)

@@ -75,7 +75,6 @@ class Caller:
             balancing=balancing,
             log=environment.log,
         )
-        self.dispatcher.directory.has_costly_dials = environment.has_tls
         self.connections = Connections(
             self.dispatcher,
             environment,

@@ -60,7 +60,6 @@ class Environment:
     log: Log = LOGGER
     login: Login | None = None
     """The credentials that `connect` and `dial` use."""
-    has_tls: bool = False
 
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None, relays: Relays
@@ -75,6 +74,5 @@ class Environment:
             connect=partial(Stream, dial=connector),
             dial=connector,
             login=login,
-            has_tls=tls is not None,
             look_up=partial(connector.look_up, resolve=self.look_up),
         )

@@ -244,49 +244,6 @@ def test_follower_is_rarely_asked_while_connection_to_leader_opens_slowly() -> N
     assert 2 <= asked <= 5
 
 
-def _dials_after_failover(seconds, *, connects=False, leader="n1:1", holders=(), timeout=10):
-    """Kill the leader of a TLS client, and return the other nodes that the client dials.
-
-    If the other nodes accept connections, they name `leader`.
-    """
-    setup = Setup(holders=holders)
-    setup.dispatcher.directory.has_costly_dials = True
-    setup.get(timeout=timeout)
-    setup.connect()
-    setup.break_link("n1:1")
-    setup.dialled.clear()
-    end = setup.now + seconds
-    while setup.now < end:
-        for request in setup.pass_time(0.05):
-            setup.answer(request, error_result(wire.NOT_LEADER, leader=leader))
-        for address, link in setup.links.items():
-            if link.state is LinkState.OPENING and address == "n1:1":
-                setup.break_link(address, "connection refused")
-            elif link.state is LinkState.OPENING and connects:
-                setup.open(address)
-    return [address for address in setup.dialled if address != "n1:1"]
-
-
-@pytest.mark.parametrize("connects", [False, True])
-def test_tls_client_dials_one_random_node_for_half_of_its_timeout(connects) -> None:
-    assert _dials_after_failover(4.5, connects=connects) == ["n3:1"]
-    assert _dials_after_failover(7, connects=connects) == ["n3:1", "n2:1"]
-
-
-@pytest.mark.parametrize("connects", [False, True])
-def test_tls_client_does_not_rely_on_one_of_four_replicas_which_may_be_a_learner(connects) -> None:
-    dialled = _dials_after_failover(1, connects=connects, holders=(*NODES, "n4:1"))
-    assert len(set(dialled)) == 2
-
-
-def test_tls_client_with_long_timeout_leaves_a_node_that_names_no_leader() -> None:
-    assert _dials_after_failover(20, connects=True, leader="", timeout=600) == ["n3:1", "n2:1"]
-
-
-def test_tls_client_dials_a_named_leader_immediately() -> None:
-    assert _dials_after_failover(0.5, connects=True, leader="n2:1") == ["n3:1", "n2:1"]
-
-
 def test_failed_calls_do_not_accumulate_or_keep_their_errors_during_outage() -> None:
     setup = Setup()
     outcomes = [start(timeout=0.1) for start in (setup.get, setup.put) * 10]
