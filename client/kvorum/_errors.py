@@ -153,7 +153,10 @@ class SeveralPartitions(InvalidRequest):
 
 
 class WrongGroup(InvalidRequest):
-    """No reachable node holds the key's partition."""
+    """A node has no replica of the partition.
+
+    The client then tries other nodes, so a call normally raises `Unavailable` instead.
+    """
 
 
 class DecodeError(KvorumError, ValueError):

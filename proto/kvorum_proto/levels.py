@@ -126,7 +126,9 @@ OVERDUE_KEYS_LEVEL: Final = 8
 RANGE_DELETE_IDS_LEVEL: Final = 8
 """The history records which revisions belong to one range delete that ran in several steps."""
 RETRYING_QUEUES_LEVEL: Final = 8
-"""Jobs can be delayed or failed, and prepared transactions can share the end of a queue."""
+"""Jobs can be delayed or failed. A prepared transaction that appends to a queue no longer blocks
+other appends to that queue (``TransactionPart.shares_appends``).
+"""
 SHORT_STEPS_LEVEL: Final = 8
 """Even with raised limits, a node deletes at most ``STEP_KEYS_MAX`` keys and collects at most
 ``STEP_ITEMS_MAX`` items without pausing.

@@ -27,7 +27,6 @@ def stray_character_warning(subject: str, value: str) -> str | None:
 
 
 def variable_warnings(variables: Mapping[str, str], names: Iterable[str]) -> list[str]:
-    """Return the warnings for the environment variables `names`."""
     warnings = []
     for name in names:
         value = variables.get(name, "")

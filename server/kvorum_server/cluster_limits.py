@@ -66,7 +66,6 @@ _OTHER_REMEDIES = {
 
 
 def limits_of(config: Config) -> dict[str, int]:
-    """Return the cluster limits in `config`."""
     return {name: getattr(config, name) for name in CLUSTER_SETTINGS}
 
 

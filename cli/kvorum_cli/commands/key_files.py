@@ -94,7 +94,6 @@ class ExportWriter:
         self.size_bytes = 0
 
     def add(self, entries: list[FileEntry]) -> None:
-        """Append `entries`."""
         lines = []
         for entry in entries:
             # The held line is now known not to be the last. Before the first entry, it is empty.

@@ -61,7 +61,6 @@ class Options:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the backup."""
         return os.stat(self.stream.fileno() if self.stream else self.file).st_size
 
 

@@ -92,7 +92,6 @@ class NodeView:
 
     @property
     def term(self) -> int:
-        """The highest election term among the node's groups."""
         return max((group.term for group in self.groups), default=0)
 
 
@@ -107,7 +106,9 @@ def short_cluster_id(cluster_id: bytes) -> str:
 
 
 def headline(status: NodeStatus, *places: str) -> str:
-    """Return the version, cluster ID, protocol and partition count if known, and then `places`."""
+    """Return the version, cluster ID, protocol and partition count if known, and then `places`,
+    which are locations such as the data directory.
+    """
     partitions = len(status.partitions)
     parts = (
         f"kvorum {status.version}",
@@ -120,7 +121,6 @@ def headline(status: NodeStatus, *places: str) -> str:
 
 
 def node_row(view: NodeView) -> tuple[str, ...]:
-    """Return the table cells for a node."""
     groups = view.groups
     return (
         view.name or "-",

@@ -70,7 +70,6 @@ class SelectedChanges:
         self._items.close()
 
     def add(self, group: int, page: ChangePage) -> None:
-        """Add the next changes of `group`."""
         # `page.leases` describes each lease as it was when the archiver read it. A write's own
         # record of its lease is exact, so that record is used instead where it exists.
         recorded = {change.item.lease for change in page.changes if change.leases.ttl_ms}

@@ -30,7 +30,6 @@ class SegmentTimes:
         ]
 
     def add(self, group: int, page: ChangePage) -> None:
-        """Add the next changes of `group`."""
         # After a new base, the changes may belong to another history than `last`.
         if self._header.previous:
             for change in page.changes:

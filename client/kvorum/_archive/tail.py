@@ -68,7 +68,6 @@ class Tail:
         return tail
 
     def damaged(self, damage: str) -> "Tail":
-        """Return this tail with the problem `damage`."""
         return Tail(self.number, self.last, damage, is_damaged=True)
 
     def refreshed(self, archive: Archive) -> "Tail":

@@ -344,7 +344,6 @@ class LoopThread:
 
     @property
     def is_current(self) -> bool:
-        """Whether the current thread is the loop's thread."""
         return self._runner.thread.get("id") == thread_id() and not self._runner.is_gone
 
     def _check(self) -> None:

@@ -134,6 +134,7 @@ class Queue:
         responses = await caller.finish_each(start, contents)
         if due_ms is not None:
             Schedule.of(self._client, self._keys).invalidate()
+        # A sequential put appends its revision to the key, so that revision is the job's id.
         return [response.revision for response in responses]
 
     def take(self, *, timeout: Duration | None = None) -> Job:

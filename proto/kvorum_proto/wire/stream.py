@@ -141,7 +141,6 @@ class Stream(asyncio.Protocol):
         """Completed when the connection is closed."""
 
     def peer(self) -> str:
-        """Return the peer's address."""
         return address_of(self._transport)
 
     @property
@@ -447,7 +446,6 @@ async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
 
 
 async def accepts_connections(address: str) -> bool:
-    """Return whether `address` accepts a TCP connection."""
     try:
         transport, _ = await _connect(address, asyncio.Protocol, None, "")
     except StreamBroken:

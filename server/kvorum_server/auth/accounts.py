@@ -100,7 +100,6 @@ class AccountTable:
 
     @property
     def enabled(self) -> bool:
-        """Whether auth is enabled."""
         return self.state.enabled
 
     @property

@@ -36,7 +36,6 @@ class Permissions:
 
     @classmethod
     def of(cls, roles: Iterable[Role]) -> Self:
-        """Return the union of the permissions of `roles`."""
         roles = tuple(roles)
         grants = [grant for role in roles for grant in role.grants]
         if any("backup" in role.capabilities for role in roles):

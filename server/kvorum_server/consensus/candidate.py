@@ -77,10 +77,7 @@ class Candidate:
                 return
 
     def count(self, replica: ReplicaId, granted: bool) -> None:
-        """Record whether `replica` granted its vote, and act if that decides the election. A loss
-        makes this replica a follower, a won pre-vote starts the real election, and a won election
-        leads to leadership.
-        """
+        """Record whether `replica` granted its vote, and act if that decides the election."""
         core = self.core
         assert core.state is self, "a stale candidate must not count votes"
         self.tally.record(replica, granted)

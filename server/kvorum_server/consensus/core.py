@@ -505,7 +505,6 @@ class ConsensusCore:
 
     @property
     def role(self) -> Role:
-        """The current role of this replica."""
         match self.state:
             case Leader():
                 return Role.LEADER
@@ -647,7 +646,6 @@ class ConsensusCore:
         self.output.messages_after_append.append((target, message))
 
     def commit_to(self, index: int) -> None:
-        """Advance the commit index to `index`."""
         assert index <= self.log.last_index, "the commit index exceeds the log"
         assert index >= self.commit, "the commit index must not decrease"
         self.commit = index

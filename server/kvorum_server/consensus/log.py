@@ -107,7 +107,6 @@ class Log:
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry."""
         return self._entries[-1].term if self._entries else self.start_term
 
     @property

@@ -187,7 +187,6 @@ class Tally:
     rejected: set[ReplicaId] = field(default_factory=set)
 
     def record(self, replica: ReplicaId, granted: bool) -> None:
-        """Record whether `replica` granted its vote."""
         if replica not in self.granted and replica not in self.rejected:
             (self.granted if granted else self.rejected).add(replica)
         assert not self.granted & self.rejected, "a replica both granted and rejected the vote"

@@ -341,8 +341,8 @@ class AuthService:
         return catalog.accounts
 
     async def _change(self, context: Context, command: wire.Submission) -> None:
-        """Apply `command`, which changes a user or a role. Then wait briefly until this node
-        enforces the change.
+        """Apply `command`, which changes a user, a role or whether auth is enabled. Then wait
+        briefly until this node enforces the change.
         """
         manager = self._manager
         version = self._local_accounts().version

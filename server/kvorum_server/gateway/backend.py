@@ -228,7 +228,6 @@ class Backend:
         return AdmittedCall(self, size_bytes)
 
     async def table(self, timeout: float | None) -> RoutingTable:
-        """Return the partition table."""
         table = self._shared.table()
         if table is None:
             with self._shared.clients.using(self.identity) as client:

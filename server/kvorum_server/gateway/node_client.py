@@ -70,7 +70,6 @@ class ForwardingCaller(Caller):
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
-        """Queue `query`."""
         query = Query.FromString(query.SerializeToString())  # several groups may share it
         query.origin = ORIGIN.get()
         loop = asyncio.get_running_loop()

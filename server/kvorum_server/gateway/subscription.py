@@ -253,7 +253,6 @@ class WatchRelay:
         return self._pump.loop.time() - received_at
 
     def close(self) -> None:
-        """End the watch."""
         self._reader.wanted = None
         self._registry.end(self._reader)
         self._pump.flush_soon()

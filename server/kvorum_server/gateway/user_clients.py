@@ -69,7 +69,6 @@ class UserClients:
         return client
 
     def values(self) -> Iterable[NodeClient]:
-        """Return the cached clients."""
         return self._clients.values()
 
     @contextlib.contextmanager

@@ -84,7 +84,6 @@ class Dashboard:
         self._history_lock = asyncio.Lock()
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the dashboard's routes."""
         return [
             *(web.get(path, self._same_origin(self._file)) for path in FILES),
             web.get("/api/cluster", self._api(self._cluster)),

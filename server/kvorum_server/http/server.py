@@ -171,7 +171,6 @@ class HttpServer:
         return self._calls is None or not self._calls.running
 
     async def close(self) -> None:
-        """Close all connections."""
         if self._probe_listener is not None:
             self._probe_listener.close()
         for runner in self._runners:

@@ -316,7 +316,6 @@ class KvMachine:
         return 0 if found is None else found.keys
 
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
-        """Return the keys attached to `lease`."""
         return self._leases.iter_keys(lease) if self.lease_keys(lease) else ()
 
     # --- Apply ---

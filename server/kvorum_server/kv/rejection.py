@@ -76,5 +76,4 @@ def duplicate_key() -> Rejection:
 
 
 def encoded_error(code: ErrorCode, message: str, rule: str = "") -> bytes:
-    """Return an encoded Result with an error."""
     return Rejection(code, message, rule=rule).result().SerializeToString()

@@ -282,7 +282,6 @@ class Access:
         return "" if accounts is None or not number else accounts.author_name(number)
 
     def user(self, name: str) -> User | None:
-        """Return the user called `name`, or None."""
         accounts = self._accounts
         return None if accounts is None else accounts.users.get(name)
 

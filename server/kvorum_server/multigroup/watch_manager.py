@@ -299,7 +299,6 @@ class WatchManager:
             replica.machine.changes.ignore()
 
     def is_watched(self, group: GroupId) -> bool:
-        """Return whether `group` has watches on this node."""
         return group in self._groups
 
     @property

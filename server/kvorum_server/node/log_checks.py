@@ -20,7 +20,7 @@ INTERVAL_SECONDS = 600.0
 class LogChecks:
     """Checks all segments periodically, and with each comparison of the replicas' states.
 
-    `run` is ``Driver.read_log``.
+    `run` exhausts an iterator in a background thread, and then calls the given callback.
     """
 
     def __init__(

@@ -30,7 +30,6 @@ class LogReads:
         self._pending: list[LogRead] = []
 
     def add(self, reads: Sequence[LogRead]) -> None:
-        """Queue `reads`."""
         was_idle = not self._pending
         self._pending += reads
         if was_idle:

@@ -87,7 +87,6 @@ class PeerConnections:
             self._fail(error)
 
     async def close(self) -> None:
-        """Close all streams."""
         self._is_closing = True
         self.streams.close()
         tasks = list(self._tasks)

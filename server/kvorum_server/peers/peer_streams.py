@@ -299,7 +299,6 @@ class PeerStreams:
         return must_dial and not self.is_connected(contact)
 
     def is_connected(self, contact: Contact) -> bool:
-        """Return whether there is a stream to the peer `contact`."""
         return contact.identity in self._streams
 
     def without_stream(self, members: Sequence[Contact]) -> list[str]:

@@ -266,7 +266,6 @@ class _Layout:
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
     def move(self, group: GroupId, source: NodeId, target: NodeId) -> None:
-        """Move the replica of `group` from `source` to `target`."""
         held = self.held[group]
         held[held.index(source)] = target
         self._groups[source].remove(group)

@@ -19,9 +19,7 @@ ROW_BYTES = 1024
 SPACE_BYTES = 4
 
 RESERVED_SPACE = 0xFFFFFFFF
-"""The highest four-byte key prefix, which no replica may use. The storage engine stores its format
-version under this prefix.
-"""
+"""The space of the engine's format version. No replica may use it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,9 +62,7 @@ class EngineSnapshot(Protocol):
         """See ``Engine.clock``."""
         ...
 
-    def get(self, key: bytes) -> bytes | None:
-        """Return the value stored under `key` in this snapshot, or None if the key is absent."""
-        ...
+    def get(self, key: bytes) -> bytes | None: ...
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
@@ -82,20 +78,21 @@ class EngineSnapshot(Protocol):
 class Engine(Protocol):
     """A sorted map from byte keys to byte values.
 
-    All methods except ``flush`` and ``get_many`` run in the node's main thread. A failed read or
-    write raises :class:`~.errors.EngineDamage`, which stops the process.
+    Only ``flush``, ``can_flush`` and ``get_many`` may run outside the node's main thread. A failed
+    read or write raises :class:`~.errors.EngineDamage`, which stops the process.
 
     Scans and snapshots do not see later writes, so a long read can pause while the node does other
     work. Use a snapshot if several scans must see the same data. Release both after use, because
     they keep the engine from freeing old rows.
     """
 
-    def get(self, key: bytes) -> bytes | None:
-        """Return the value stored under `key`, or None if the key is absent."""
-        ...
+    def get(self, key: bytes) -> bytes | None: ...
 
     def clock(self) -> float:
-        """Return seconds on a clock that advances at least while a read waits for the disk."""
+        """Return the time in seconds by which ``time_slice`` limits a loop that reads rows.
+
+        The clock advances at least while a read waits for the disk.
+        """
         ...
 
     def peek(self, key: bytes) -> tuple[bool, bytes | None]:
@@ -140,9 +137,7 @@ class Engine(Protocol):
         """Return the spaces that have rows, in ascending order."""
         ...
 
-    def stats(self) -> EngineStats:
-        """Return the disk and memory use."""
-        ...
+    def stats(self) -> EngineStats: ...
 
     def pressure(self) -> float:
         """Return the backlog of flushes and compactions, from 0 to 1. Writes are rejected at 1."""

@@ -75,7 +75,6 @@ class Extent:
         return self._file
 
     def close(self) -> None:
-        """Close the file."""
         if self._file is not None:
             self._file.close()
             self._file = None

@@ -121,7 +121,6 @@ def is_in_log(meta: MetaRow, replica: RecoveredReplica) -> bool:
 
 
 def rows_of(rows: RowSource, space: int) -> Iterable[tuple[bytes, bytes]]:
-    """Iterate over the rows of `space`."""
     return rows.scan(space_prefix(space), space_prefix(space + 1))
 
 

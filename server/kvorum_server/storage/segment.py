@@ -85,7 +85,6 @@ class SegmentFile:
 
     @property
     def name(self) -> str:
-        """The name of the file."""
         return segment_name(self.number)
 
 
@@ -107,7 +106,6 @@ def segment_number(name: str) -> int | None:
 
 
 def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> bytes:
-    """Return the prefix of the segment `number`."""
     start = _PREFIX.pack(_MAGIC, version, number, size_bytes)
     return start + _CRC.pack(extend(0, start))
 

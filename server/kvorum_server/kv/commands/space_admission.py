@@ -1,8 +1,10 @@
 """Decides which commands may run on a full disk or over the storage quota.
 
-A delete adds rows to the history, including a copy of the value if its revision is compacted. On a
-full disk, deletes therefore run in *steps*. After each step, the leader pauses deletes, compacts
-the history and waits for the cleanup. The copies are normally deleted before they reach the disk.
+A delete needs space before it frees any, because it adds rows to the history. Such a row normally
+points to the event that wrote the value. If that event is compacted, the row holds a copy of the
+value instead. On a full disk, deletes therefore run in *steps*. After each step, the leader pauses
+deletes, compacts the history and waits for the cleanup. The copies are normally deleted before the
+engine flushes them to the disk.
 
 This module only decides which commands enter the log. It never affects how they are applied.
 """

@@ -54,8 +54,9 @@ extra delay.
 IDLE_TIMESTAMP_INTERVAL_MS = 60_000
 """The same interval for a partition that has been written to, but has no leases.
 
-Undo compares the log time with the deadlines of deleted keys. An archive treats a log time that has
-decreased as evidence that the cluster was restored from a disk snapshot.
+Without these entries, a restart could set the log time back by days. Undo compares the log time
+with the deadlines of deleted keys, and would then restore keys that have expired. An archive would
+mistake the restart for a restore from a disk snapshot, which also sets the log time back.
 """
 
 
@@ -195,7 +196,6 @@ class LeaseTable:
         return len(self._leases)
 
     def find(self, identity: int) -> LeaseState | None:
-        """Return the lease with this id, or None."""
         lease = self._leases.get(identity)
         return self._ttls.find(identity) if lease is None else lease
 

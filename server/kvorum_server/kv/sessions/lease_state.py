@@ -28,7 +28,6 @@ def lease_row(lease: LeaseState) -> bytes:
 
 
 def lease_in(row: bytes, keys: int, *, is_indexed: bool) -> LeaseState:
-    """Return the lease that is stored in `row`."""
     ttl_ms, deadline, is_ending, is_private = LEASE_ROW.unpack_from(row)
     owner = owner_in(row, LEASE_ROW.size)
     return LeaseState(ttl_ms, deadline, is_ending, is_private, keys, owner, is_indexed)

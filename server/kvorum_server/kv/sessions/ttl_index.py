@@ -56,7 +56,6 @@ class TtlIndex:
         self.total = sum(self.counts.values())
 
     def find(self, identity: int) -> LeaseState | None:
-        """Return the lease with this id, or None."""
         if identity in self._changed:
             return self._changed[identity]
         if identity in self._loaded:

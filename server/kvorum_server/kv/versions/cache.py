@@ -55,7 +55,6 @@ class RowCache:
             self._bytes_free += _size(key, row)
 
     def forget(self, key: bytes) -> None:
-        """Remove `key` from the cache."""
         if key in self._rows:
             self._bytes_free += _size(key, self._rows.pop(key))
 

@@ -376,7 +376,6 @@ class Versions:
     # --- Writing ---
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
-        """Set `key`."""
         escaped = escape(key)
         current = self._current_prefix + escaped
         old = self._current(current)

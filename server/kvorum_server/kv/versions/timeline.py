@@ -171,7 +171,10 @@ class Timeline:
         return self.extend_entry(trailer, revision, size_bytes)
 
     def extend_entry(self, trailer: EventTrailer, revision: int, size_bytes: int) -> bytes:
-        """Add `size_bytes` to the last entry's `trailer`, and return the end of its next rows."""
+        """Add `size_bytes` to the last entry's `trailer`, and return the end of its new event rows.
+
+        Each step of a sweep adds event rows to the entry that started the sweep.
+        """
         trailer.ClearField("leases")  # they belong to the row from which `trailer` was read
         if self.records_sizes:
             trailer.entry_bytes += size_bytes

@@ -126,7 +126,6 @@ class WatchGroup:
         self.count -= 1
 
     def watches(self) -> list[GroupWatch]:
-        """Return a new list of the watches."""
         return [
             watch for subscribers in self._subscribers.values() for watch in subscribers.watches
         ]

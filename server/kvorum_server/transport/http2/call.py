@@ -340,7 +340,6 @@ class Call:
             self.send_body(suffix)
 
     def send_headers(self, headers: Headers) -> None:
-        """Send the response headers."""
         if self.is_over:
             return
         self._has_sent_headers = True
