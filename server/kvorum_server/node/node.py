@@ -156,6 +156,8 @@ class Node:
             resources.callback(self._stop_ticking)
             self._reclaims = ReclaimService(self.core)
             server = await self._serve(resources)
+            # A node that lost its log must only join. A later search could replace the addresses
+            # that it joins with the nodes of a new cluster, which it would then bootstrap.
             if self.config.discovery_srv and not is_lost:
                 resources.callback(self._start_search().cancel)
             try:
@@ -466,7 +468,7 @@ class Node:
             self._stopped.set_result(1)
 
     def _fail(self, error: BaseException) -> None:
-        """Stop the node. Report a storage error in one line and a bug with its traceback."""
+        """Stop the node because of `error`, unless it has already stopped."""
         if self._stopped.done():
             return
         if isinstance(error, StorageError):

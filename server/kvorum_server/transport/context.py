@@ -33,5 +33,5 @@ class ServicerContext(Transport, Protocol):
         ...
 
     async def abort(self, code: Status, details: str, /) -> NoReturn:
-        """End the call with a status code and a one-line message. Never returns."""
+        """End the call with a status code and a one-line message."""
         ...

@@ -60,7 +60,11 @@ class GroupWatch:
     position: Position
     """The next event that a paused watch needs. It is not updated while the watch is active."""
     began_at: Position = (0, 0)
-    """``Changes.next_position`` at the watch's creation, or (0, 0) if it has a start revision."""
+    """``Changes.next_position`` at the watch's creation, or (0, 0) if it has a start revision.
+
+    Progress notifications for an earlier position exclude this watch. Its client would otherwise
+    resume from there, and receive events from before the watch was created.
+    """
     watch_group: "WatchGroup | None" = None
 
     def oldest_revision(self, changes: Changes) -> int:
@@ -266,9 +270,8 @@ class GroupWatches:
         stopped.
         """
         # Spend half of the effort on the watches that are furthest ahead, so that a slow catch-up
-        # never delays them. Spend the rest on those furthest behind. When they reach the position
-        # of other watches, both continue as one watch group. Many watches that resume at different
-        # positions thus share one pass over the history.
+        # never delays them. Spend the rest on those furthest behind: they merge with the others on
+        # their way, so watches that resume at different positions share one pass over the history.
         for newest_first, reserve in ((True, effort - effort // 2), (False, 0)):
             time_slice = changes.time_slice()
             while effort > reserve:
@@ -343,8 +346,6 @@ class GroupWatches:
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the data structures that track the watches are inconsistent."""
-        # No watch group may be empty, and no two may have the same position. Every watch must be in
-        # exactly one watch group, unless the watch is paused.
         assert self._positions == sorted(self._watch_groups), (
             "the positions differ from the watch groups"
         )
