@@ -137,7 +137,9 @@ class EtcdApi:
         return self._node.engine.data_size().unflushed_bytes
 
     def check_leader(self, now: float) -> None:
-        """End the streams that require a leader if this node is cut off. Call this periodically."""
+        """End the streams that require a leader, if this node has had none for longer than a
+        failover takes. Call this periodically.
+        """
         try:
             self.keyspace()  # creates `_leader`
         except EtcdError:
@@ -153,7 +155,7 @@ class EtcdApi:
         leader = self._leader
         if not backend.remote.requires_leader or leader is None or leader.has_leader:
             return context
-        # The clients of a failed leader resume their streams here during the election. The Go
+        # The clients of a failed leader resume their streams here during the election. etcd's Go
         # client logs in first, and gives up its watches if that fails.
         resumes_stream = name in self._streams or name.endswith("/Authenticate")
         if resumes_stream and not leader.is_cut_off:

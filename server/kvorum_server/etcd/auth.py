@@ -2,7 +2,7 @@
 
 kvorum ignores some redundant changes for which etcd reports an error, such as adding a role that
 already exists. To report etcd's errors, the methods read the current users and roles before they
-make a change. That read also verifies that the caller may manage users.
+make a change.
 """
 
 import asyncio
@@ -398,8 +398,8 @@ def _user_name(context: Context) -> str | None:
 
 @contextlib.contextmanager
 def _login_errors(failure: Failure | None = None) -> Iterator[None]:
-    """Convert LoginRejected to an EtcdError with the status and message `failure`. By default,
-    wrong credentials get etcd's standard error, and other rejections keep their own.
+    """Convert LoginRejected to an EtcdError with `failure`. Without `failure`, wrong credentials
+    get etcd's standard error, and other rejections keep their status and message.
     """
     try:
         yield

@@ -20,7 +20,9 @@ from kvorum_server.transport.status import Status
 M = TypeVar("M", bound=Message)
 
 TIMEOUT_SECONDS_MAX = 7.0
-"""Like etcd, fail a request after this long, so that the client can try another node."""
+"""The longest normal timeout of a request. As in etcd, it is short, so that the client can try
+another node.
+"""
 LONG_TIMEOUT_SECONDS = 60.0
 """The timeout if a retry on another node would not help: during a large delete, and for the reads
 that complete the response of an applied txn.
@@ -36,9 +38,7 @@ class Exchange(Protocol):
     """The serialized requests and responses of one call. ``TaskCall`` implements it for gRPC."""
 
     @property
-    def caller(self) -> RemoteCaller:
-        """The client's address and credentials."""
-        ...
+    def caller(self) -> RemoteCaller: ...
 
     async def read(self) -> bytes | None:
         """Return the next request message, or None at the end of the request."""
@@ -139,8 +139,8 @@ class Context:
         return result
 
     async def _observe_leader(self) -> None:
-        """If another node leads, record the position in its last response, so that this node's
-        headers and replica keep up with the results that it has returned.
+        """If another node leads, record the term, revision and commit index of its last response.
+        This node's response headers and replica then keep up with the results sent to clients.
         """
         keyspace = self.keyspace
         route = self.backend.leader_route(keyspace.group)

@@ -92,7 +92,7 @@ class ElectionService:
 
     async def _follow(self, context: Context, leader: etcd.KeyValue, after: int) -> etcd.KeyValue:
         """Send each value of the key `leader` after the revision `after`, until the key is deleted
-        or its events are compacted. Return the last one sent, or else `leader`.
+        or its events are compacted. Return the last key and value that were sent, or else `leader`.
         """
         while events := await self._queues.next_events(context, leader.key, b"", after):
             for event in events:

@@ -1,4 +1,6 @@
-"""The errors that only etcd's API has. Never reword one, because clients match the text."""
+"""The errors that only etcd's API has, and the conversion of kvorum's errors to etcd's. Never
+reword an ``etcd_failure``, because clients match its text.
+"""
 
 from kvorum import KvorumError
 from kvorum_proto.command_pb2 import PERMISSION_DENIED as DENIED_CODE

@@ -28,7 +28,6 @@ _STRING_CONTENT: Final = re.compile(rb'[^"\\]*(?:\\.[^"\\]*)*', re.DOTALL)
 
 
 def invalid_json(reason: str) -> EtcdError:
-    """Return the error for a request body that is invalid for the given `reason`."""
     return EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, f"invalid JSON request: {reason}"))
 
 

@@ -127,7 +127,9 @@ class Keyspace:
 
     @property
     def revision(self) -> int:
-        """The highest revision that this node has applied or reported."""
+        """The highest revision that this node has applied, received from the leader or sent to a
+        client.
+        """
         self._revision = max(self._revision, self.local_revision)
         return self._revision
 
@@ -152,6 +154,7 @@ class Keyspace:
     def may_be_rolled_back(self) -> bool:
         """Whether this node is a follower that has not learned the leader's revision since the node
         started. :attr:`revision` may then be lower than one that it reported before the restart.
+        Without contact with a leader, this is False, so that serializable reads still work.
         """
         replica = self._manager.replicas.get(self.group)
         if replica is None or replica.is_leader or self._knows_leader_revision:

@@ -41,7 +41,6 @@ class KvService:
         }
 
     async def put(self, context: Context, request: etcd.PutRequest) -> etcd.PutResponse:
-        """Set a key."""
         batch = wire.CommandBatch()
         response = etcd.PutResponse()
         fill_put(batch.submissions.add().put, request, context.keyspace)
@@ -76,7 +75,7 @@ class KvService:
             try:
                 result = (await context.command(batch)).delete_range
             except KvorumError as error:
-                if response.deleted:  # any other error would imply that nothing was deleted
+                if response.deleted:  # raising `error` would imply that nothing was deleted
                     raise UnknownOutcome(
                         "only a part of the range was deleted before an error occurred, so retry "
                         f"the request to delete the remaining keys: {error}"
@@ -154,7 +153,7 @@ class KvService:
     async def _complete(
         self, context: Context, conversion: TxnConversion, is_read_only: bool
     ) -> etcd.TxnResponse:
-        """Read what the result of a txn lacks from the history, and return the response."""
+        """Read the ranges in ``conversion.missing`` from the history, and return the response."""
         if not conversion.missing:
             return conversion.response
         if not is_read_only:
@@ -172,7 +171,7 @@ class KvService:
                     error.failure.status, f"the write was applied, but {reason}"
                 )
                 raise EtcdError(failure) from None
-            # Any other error would imply that the txn had no effect.
+            # Raising `error` would imply that the txn had no effect.
             raise UnknownOutcome(
                 f"the txn was applied, but one of its reads failed: {error}"
             ) from None

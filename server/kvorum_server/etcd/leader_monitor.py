@@ -1,4 +1,6 @@
-"""Tracks this node's contact with a leader, for calls with etcd's metadata ``hasleader``."""
+"""Tracks this node's contact with a leader, for calls with etcd's gRPC metadata ``hasleader``. Such
+a call must fail instead of waiting for a leader.
+"""
 
 from typing import Final
 

@@ -102,7 +102,6 @@ class MemoryReservation:
                 self._release_lock()
 
     def close(self) -> None:
-        """Release the lock and the slot."""
         self._release_lock()
         if self._has_slot:
             self._has_slot = False
@@ -116,7 +115,7 @@ class MemoryReservation:
         if self._can_restart:
             await exchange.wait_for_capacity(MEDIUM_BYTES)
         elif not self._can_send():
-            # A stepped call cannot use asyncio.timeout.
+            # This call may run in a `Stepper`, which does not support `asyncio.timeout`.
             waiting = asyncio.create_task(exchange.wait_for_capacity(MEDIUM_BYTES))
             try:
                 await asyncio.wait([waiting], timeout=self._context.timeout())

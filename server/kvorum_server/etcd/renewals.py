@@ -102,7 +102,7 @@ async def _renew_together(context: Context, renewals: list[Renewal]) -> list[int
             if task.done():
                 return task.result()
             # During a large delete, the leader responds only if it can predict the result of every
-            # lease in the command.
+            # lease in the command (see `kv/sessions/renewal_forecast.py`).
             if context.keyspace.may_be_sweeping:
                 return []
     finally:

@@ -60,7 +60,9 @@ class RangeSelection:
         self.is_reverse = self._is_descending and not self._sort_field
         """Whether the caller must read the key range in descending key order."""
         self.can_shorten = self._limit > 0 and not self._sort_field
-        """Whether the client reads in pages, and can continue after the last key of any page."""
+        """Whether the response may end before the limit. A client that sets a limit and reads in
+        key order can continue after the last key.
+        """
         self._is_shortened = False
         self.size_bytes = 0
         """The approximate memory of the items that are kept."""

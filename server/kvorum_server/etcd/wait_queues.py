@@ -221,7 +221,8 @@ class WaitQueues:
         check: Callable[[], None] = lambda: None,
     ) -> list[WatchEvent]:
         """Wait for the first events in the range after the revision `after`; return [] if they are
-        compacted. `check` runs periodically and after the change, and may raise to end the wait.
+        compacted. `check` runs periodically and when the events arrive, and may raise to end the
+        wait.
         """
         keyspace = context.keyspace
         backend = context.backend

@@ -32,8 +32,8 @@ REQUESTS_MAX: Final = 32
 """The number of requests that one stream queues. They are validated concurrently."""
 RESUMED_BYTES: Final = 256 << 10
 RESUME_SECONDS: Final = 0.002
-"""The delay between batches of resumed watches, each with about RESUMED_BYTES of events. A watch is
-paused when its client reads too slowly.
+"""Watches that were paused for a slow client resume in batches with about RESUMED_BYTES of events.
+This is the delay between two batches.
 """
 BUSY_RETRY_SECONDS: Final = 0.05
 COMPACTED_DELAY_SECONDS: Final = 1.0
@@ -83,7 +83,7 @@ class WatchStream:
         self._config = service.node.config
         self._watchers: dict[int, Watcher] = {}
         self._slots: list[contextlib.ExitStack] = []
-        """The holds on the watch limits: one for each watch but the first."""
+        """Each entry counts one watch against the limits. The stream counts as the first watch."""
         self._next_id = 0
         self._requests: asyncio.Queue[Request] = asyncio.Queue(REQUESTS_MAX)
         self._progress = ProgressRequests(self._watchers, self, context.keyspace)

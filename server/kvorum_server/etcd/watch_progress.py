@@ -3,7 +3,7 @@
 The response contains one revision. After a reconnect, the client resumes *all* watches of the
 stream after that revision. Every watch must therefore have sent all its events up to that revision,
 or the client would miss events. No watch may have sent a later event, or the client would receive
-that event twice. Nor may a watch start later, or it would receive events from before its start.
+that event twice. No watch may start beyond the next revision, or it would resume before its start.
 """
 
 import asyncio

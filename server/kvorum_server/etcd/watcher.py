@@ -40,7 +40,7 @@ def encode_events(keyspace: Keyspace, events: list[WatchEvent]) -> bytes:
 
 
 class Responder(Protocol):
-    """The gRPC stream that carries the responses of a watch."""
+    """The stream that carries the responses of a watch."""
 
     def can_send(self, size: int) -> bool:
         """Return whether the stream has capacity for a response of `size` bytes."""
@@ -161,8 +161,8 @@ class Watcher:
         return revision - 1
 
     def tick(self) -> None:
-        """Schedule a progress notification, if the client wants them, after two ticks without a
-        response.
+        """Schedule a progress notification, if the client wants them, after two calls without a
+        response in between. Call this twice per ``watch_progress_interval_ms``.
         """
         self._quiet_ticks += 1
         if self._wants_progress and self._quiet_ticks >= 2:
@@ -190,7 +190,6 @@ class Watcher:
             self._flush(first_revision)
 
     def failed(self, error: KvorumError) -> None:
-        """End the watch with `error`."""
         self.stop()
         self._responder.failed(self, error)
 

@@ -187,8 +187,9 @@ class MissingRead(NamedTuple):
 
     selection: RangeSelection
     spans: list[Span]
-    """The ranges left to read, each with its revision. These differ because a read sees only the
-    txn's earlier writes.
+    """The ranges left to read, each with its revision. Keys that the txn wrote before this read are
+    read at the txn's revision, and other keys at the revision before the txn. A read of a past
+    revision has one range at that revision.
     """
 
 
@@ -196,8 +197,9 @@ class TxnConversion:
     """Converts a txn's `result` to etcd's ``response``.
 
     ``missing`` lists the range reads that the caller must still perform: reads of past revisions,
-    and reads that exceeded one page. With `lacks_previous`, they include the previous values, and
-    the caller must then call :meth:`fill_previous`.
+    and reads that exceeded one page. `lacks_previous` means that the txn ran without the
+    ``prev_kv`` flags of `request`. The reads then include the previous values, and the caller must
+    call :meth:`fill_previous` after them.
     """
 
     def __init__(
