@@ -1,4 +1,4 @@
-"""The gRPC service ``kvorum.v1.Store``, for programs that do not use kvorum's client library.
+"""The backend of the gRPC and HTTP APIs, the service ``kvorum.v1.Store``, and the dashboard's data.
 
-The node runs that library on their behalf.
+The callers of these APIs do not use kvorum's client library, so the node runs it on their behalf.
 """

@@ -88,7 +88,9 @@ class Sink(Protocol):
 
 
 class ClusterRequest(Pending):
-    """A query or command in flight. The SDK completes it as the ``Promise`` of ``call``."""
+    """A query or command in flight. It replaces the future of ``call``, and so receives the result
+    from the client library or from ``LocalRequests``.
+    """
 
     def __init__(self, caller: Caller, deadline_max: float) -> None:
         super().__init__()
@@ -110,7 +112,6 @@ class ClusterRequest(Pending):
         self.complete()
 
     def set_exception(self, error: KvorumError, /) -> None:
-        """Complete the request with `error`."""
         self.set_result(error)
 
     def take(self) -> wire.Result:
@@ -124,8 +125,9 @@ class ClusterRequest(Pending):
     def abandon(self) -> bool:
         """Stop retrying, and return whether the request is finished.
 
-        A request that was sent stays in flight for up to CANCELLED_SECONDS, so that cancelling
-        calls is not a way around the limit.
+        A local write, or a request that was sent over a stream, stays in flight for up to
+        CANCELLED_SECONDS, so that cancelling calls is not a way around the limit on calls in
+        flight.
         """
         call = self.call
         if call is None:
@@ -235,8 +237,8 @@ class Backend:
         return table
 
     def leader_route(self, group: int) -> Route | None:
-        """Return the route with the last term and revision that the leader of `group` has reported
-        to this user, or None if this node is the leader.
+        """Return the route with the last term, revision and commit index that the leader of `group`
+        has reported to this user, or None if this node is the leader.
         """
         replica = self._manager.replicas.get(group)
         if replica is not None and replica.is_leader:
@@ -333,7 +335,7 @@ class Backend:
         return self.limits.scans.hold(self.connection, self.limited_user())
 
     def limited_user(self) -> Identity | None:
-        """Return the identity for per-user limits, or None for an administrator."""
+        """Return the identity for per-user limits, or None for an administrator or without auth."""
         identity = self.identity
         if identity is None or self._shared.guard.is_administrator(identity):
             return None
@@ -351,7 +353,9 @@ class Backend:
         subscriber: Subscriber,
         on_progress: Callable[[], None] | None = None,
     ) -> Subscription:
-        """Return a detached subscription to `wanted`. Use it only inside :meth:`embedded`."""
+        """Return a subscription to `wanted`, which its method ``attach`` starts. Use it only inside
+        :meth:`embedded`.
+        """
         wanted.origin = self.origin
         return Subscription(
             subscriber,

@@ -4,8 +4,8 @@ Such callers connect to any node, through a load balancer, from a browser, or fr
 without a client library. The node routes and retries their requests with the regular client
 library.
 
-Requests for the node's own replicas stay inside the process. Requests for another node are sent
-over one stream per user account.
+Requests for the node's own replicas stay inside the process. Requests for another node share the
+streams of the user's client (see ``user_clients``).
 """
 
 import contextlib
@@ -124,7 +124,7 @@ class Gateway:
                 self._shared.extend_deadlines(group, now)
 
     def begin_shutdown(self) -> None:
-        """End all watches, because they would never finish. Callers resume on another node."""
+        """End the calls that may never finish, such as watches. Callers resume on another node."""
         self.streams.begin_shutdown()
 
     async def close(self) -> None:
@@ -174,7 +174,6 @@ class Gateway:
 
     @property
     def limits(self) -> Limits:
-        """The limits on calls, scans and watches."""
         return self._shared.limits
 
     def backend(self, caller: RemoteCaller) -> Backend:
@@ -196,7 +195,9 @@ class Gateway:
     async def _serve_stream(
         self, method: str, serve: Serve, backend: Backend, message: bytes, context: TaskCall
     ) -> None:
-        """Run `serve`, and interrupt it if the caller's credentials become invalid."""
+        """Run `serve`, and interrupt it if the caller's credentials become invalid. A watch is also
+        interrupted when the node stops.
+        """
 
         def interrupt(error: Error | None) -> None:
             if error is None:

@@ -50,7 +50,9 @@ async def _timeline(client: AsyncClient, prefix: bytes) -> Timeline:
 
 
 async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
-    """Like `read_history`, with one row per bulk change. The search ends after SEARCH_SECONDS."""
+    """Like `read_history`, with one row per bulk change. The search ends after SEARCH_SECONDS, and
+    then sets ``cut`` in the result.
+    """
     changes = Selection(await _timeline(client, prefix)).changes()
     deadline = asyncio.get_running_loop().time() + SEARCH_SECONDS
     is_cut = False
@@ -97,7 +99,7 @@ async def read_folded(client: AsyncClient, prefix: bytes) -> Json:
 async def read_change(
     client: AsyncClient, prefix: bytes, spans: str, signature: str
 ) -> ChangedKeys:
-    """Return the keys of a row of `read_folded`."""
+    """Return the keys of the bulk change that `read_folded` listed with `spans` and `signature`."""
     timeline = await _timeline(client, prefix)
     parsed = (_parse_span(span, timeline) for span in spans.split(","))
     return await ChangedKeys.read(timeline, parsed, signature)
@@ -139,7 +141,9 @@ async def describe_change(change: ChangedKeys, delimiter: bytes) -> Json:
 
 
 async def undo_change(client: AsyncClient, change: ChangedKeys) -> Json:
-    """Revert the keys, except those that were written again. Safe to retry."""
+    """Revert the keys, except those that were written again and those skipped for having a lease.
+    Safe to retry.
+    """
     plan = await change.plan()
     await client.apply_revert(plan, skip_conflicts=True)
     conflicts = len(plan.conflicts)

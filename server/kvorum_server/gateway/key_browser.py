@@ -34,7 +34,6 @@ ROWS_MAX = 100
 
 
 def encode(data: bytes) -> str:
-    """Return `data` in base64."""
     return b64encode(data).decode()
 
 

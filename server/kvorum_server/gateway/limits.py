@@ -15,8 +15,8 @@ from kvorum_server.transport.http2.budgets import REQUEST_BYTES_MAX
 PAGE_BYTES: Final = 1 << 20
 PAGES_PER_CONNECTION: Final = 8
 PAGES_PER_NODE: Final = 16
-"""The number of pages that are read concurrently. They need their own limit, because the limit on
-replies counts a page only once it is queued.
+"""The number of pages of one ``PageSource`` that are read concurrently. They need their own limit,
+because the limit on replies counts a page only once it is queued.
 """
 
 PageSource: TypeAlias = tuple[tuple[int, ...], bool]
@@ -122,7 +122,8 @@ class Limits:
         self, connection: str, size_bytes: int, timeout: float, urgent: bool = False
     ) -> None:
         """Count a call of `size_bytes` bytes as in flight. If other large calls leave no capacity,
-        wait up to `timeout` seconds. Raise Busy after that, or if there are too many calls.
+        wait up to `timeout` seconds. Raise Busy after that, or if there are too many calls. An
+        `urgent` call, such as a lease renewal, is admitted up to twice the limits.
         """
         if self._calls.take(connection, 1, size_bytes, urgent=urgent):
             return

@@ -24,14 +24,16 @@ class LocalCommits:
         self._replicas = replicas
         self._post = post
         self._reported: dict[int, tuple[int, int]] = {}
-        """The highest commit index of each group, and the term of its reporter."""
+        """The highest commit index of each group, and the term of the leader that reported it."""
         self._receives_late: set[int] = set()
         """The groups whose replica did not receive a reported entry in time."""
         self._applies_late: set[int] = set()
         """The groups whose replica did not apply the reported entries in time."""
 
     async def report(self, group: int, term: int, commit: int) -> None:
-        """Report the `commit` index of a response, and wait until the replica has that entry."""
+        """Report the `commit` index of a response, and wait briefly until the replica has that
+        entry. `term` is the term of the leader that responded.
+        """
         replica = self._replicas.get(group)
         if replica is None or not commit:  # releases up to 0.4 report no commit index
             return
@@ -40,7 +42,7 @@ class LocalCommits:
             if commit > replica.consensus.commit:
                 self._post(CommitReported(group, term, commit, is_awaited=False))
         for _ in range(POLLS_MAX):
-            # An entry of the reporter's term at that index is the committed entry.
+            # An entry of that leader's term at that index is the committed entry.
             if replica.consensus.commit >= commit or replica.consensus.log.term_of(commit) == term:
                 self._receives_late.discard(group)
                 return

@@ -2,6 +2,7 @@
 
 If a replica rejects a request or responds too slowly, the client library sends it again, possibly
 to another node. A retried write keeps its session and sequence number, so it is applied only once.
+A denied permission and a scan that runs past its deadline are not retried.
 """
 
 import asyncio

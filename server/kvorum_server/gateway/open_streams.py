@@ -1,4 +1,6 @@
-"""Ends long-running calls when their credentials become invalid or the node stops."""
+"""Ends long-running calls when their credentials become invalid, the node stops, or a leader that
+they require is lost.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container

@@ -24,7 +24,7 @@ from kvorum_server.gateway.sdk import archives_of, groups_without_quorum, undo_s
 from kvorum_server.types import CATALOG_GROUP
 
 STATUS_SECONDS = 1.0
-"""The timeout for a node's status."""
+"""The timeout for each node's status, and for the list of transactions."""
 TOKENS = 1 << 64
 """The number of possible key hashes."""
 

@@ -1,7 +1,7 @@
 """The error table: how each API reports the exceptions of the client library.
 
-If a node rejected the request, the error code is the one from ``command.proto``. Otherwise it is
-derived from the name of the exception class. ``docs/guide/other-languages.md`` lists the codes.
+The exception's class selects the status and the error code, except for the codes in STATUS_BY_CODE.
+``docs/guide/other-languages.md`` lists the codes.
 """
 
 from http import HTTPStatus

@@ -131,7 +131,7 @@ async def _complete_txn(
 
 
 class Streams:
-    """Serves the streaming methods of ``kvorum.v1.Store``, such as ``Scan`` and ``Watch``.
+    """Serves the streaming methods of ``kvorum.v1.Store``: ``Scan`` and ``Watch``.
 
     A call's deadline applies to the whole stream. In addition, the default request timeout applies
     to reading each page of a scan, and to starting a watch.
@@ -182,8 +182,8 @@ class Streams:
 
         async def on_start(wanted: WatchCreate, starts: Mapping[int, int]) -> None:
             if request.present:
-                # The first message tells the client that the watch was accepted. It has no resume
-                # position, because resuming would skip the existing items.
+                # The first message tells the client that the watch was accepted. Its ``resume``
+                # field is empty, because resuming would skip the existing items.
                 await context.write(b"")
 
         post_existing = partial(_post_page, _puts_message, context) if request.present else None

@@ -4,9 +4,9 @@ Events normally come from this node's own replicas, and are encoded only once fo
 If this node has no up-to-date replica of a partition, a *relay* fetches the events from another
 node through the client library.
 
-Events are not buffered. A subscriber that cannot accept more is *detached*, and only its position
-is kept. When it has capacity again, it calls ``attach`` and receives the missed events from the
-partition's stored history.
+Events are not buffered for a slow subscriber. A subscriber that cannot accept more is *detached*,
+and only its ``Position`` in each partition is kept. When it has capacity again, it calls ``attach``
+and receives the missed events from the partition's stored history.
 """
 
 import asyncio
@@ -93,8 +93,8 @@ class EventEncoder:
         return batch.revisions
 
     def shared_batch_of(self, watch_events: bytes) -> EventBatch:
-        """Return the batch of a serialized ``WatchEvents`` message. It is cached until the end of
-        the event loop iteration.
+        """Return the batch of a serialized ``WatchEvents`` message. It is cached until the next
+        event loop iteration.
         """
         batch = self._recent.get(watch_events)
         if batch is None:

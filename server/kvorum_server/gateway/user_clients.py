@@ -48,8 +48,8 @@ class UserClients:
         self._is_closed = False
 
     def get(self, key: ClientKey, identity: Identity | None) -> NodeClient:
-        """Return the cached client of `identity`, or create it; raise ClientClosed instead if the
-        node is stopping.
+        """Return the cached client of `identity`, or create it. `key` must be ``key_of(identity)``.
+        Raise ClientClosed after :meth:`close`.
 
         Idle clients may be closed, so use :meth:`using` to keep one across an ``await``.
         """

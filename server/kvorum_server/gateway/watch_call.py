@@ -95,8 +95,8 @@ async def serve_watch(
     inside ``Backend.embedded``.
 
     Args:
-        watch: The library's watch. It only validates the range and finds the start revisions, and
-            is never started.
+        watch: The library's watch. It validates the range, finds the start revisions and reads the
+            existing items, but is never started.
         on_start: Called with the range and each partition's start revision, once the watch is
             admitted and before anything is sent.
         post_existing: If given, sends a page of the items that existed before the start.
@@ -147,6 +147,7 @@ class WatchCall:
         """Send events until the call is cancelled, or raise a KvorumError if the watch fails.
 
         While there are no events, send a progress notification about every `progress_seconds`.
+        Raise TooStale if a relay is silent for `silence_seconds_max` plus a grace period.
         `is_current` returns whether this node has a current replica of a partition.
         """
         self._output.send(None, self._subscription.positions)
