@@ -1,1 +1,1 @@
-"""Users, roles, tokens, and the authorization of commands, queries and watches."""
+"""Users, roles, tokens, permission checks, limits on logins and users, and audit records."""

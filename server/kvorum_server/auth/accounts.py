@@ -127,7 +127,7 @@ class AccountTable:
     # --- Commands ---
 
     def change(self, submission: Submission, index: int, *, level: int = USERS_LEVEL) -> None:
-        """Apply an account command from the log entry at `index`."""
+        """Apply an account command from the log entry at `index`, at the feature level `level`."""
         match submission.WhichOneof("command"):
             case "add_user":
                 self._add_user(submission.add_user, index)
@@ -272,8 +272,8 @@ class AccountTable:
         self.revoked_certificates = revoked
 
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
-        """Replace all users and roles. Raise CatalogRejection if auth is enabled and no
-        administrator would remain.
+        """Replace all users and roles. Raise CatalogRejection if auth is enabled and no user with
+        the capability ``users`` would remain.
         """
         if self.enabled and not _administrators(users.values(), roles):
             raise CatalogRejection(

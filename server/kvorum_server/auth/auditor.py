@@ -1,8 +1,8 @@
 """Selects the client requests that are recorded in the audit log.
 
-Audited requests are commands that change members, users or the cluster, compactions, broken locks,
-permission denials, and writes under the configured prefixes. Values and passwords are never
-recorded.
+Audited requests are commands that change members, users or the cluster, compactions, forced
+releases of locks, permission denials, and writes under the configured prefixes. Values and
+passwords are never recorded.
 """
 
 from collections import OrderedDict
@@ -48,6 +48,7 @@ class AuditRecord:
     """An audit record of a request that was executed or rejected."""
 
     connection: int
+    """The node's id for the client's stream, from which it looks up the sender's address."""
     user: int
     """The numeric id of the user who sent the request, or 0 if no user is recorded."""
     what: str
@@ -57,11 +58,12 @@ class AuditRecord:
     outcome: str = "done"
     """Either "done", "refused", or "unknown" if the command may still be applied."""
     reason: str = ""
+    """The error message, if the request failed or its outcome is unknown."""
     origin: str = ""
     """The address of the original client, if a node forwarded the request; otherwise empty.
 
     A client could forge this value. A node with TLS therefore logs it only if the sender has a node
-    certificate. A node without TLS cannot check the sender, and logs both addresses.
+    certificate. A node without TLS cannot check the sender. The sender's address is logged too.
     """
 
 

@@ -73,8 +73,8 @@ class Authorizer:
         return True
 
     def user_to_log(self, submission: Submission) -> int:
-        """Return the user id to log with `submission`: the sender's, or 0 for a revocation by a
-        user that may revoke any lease.
+        """Return the user id to store with `submission` in the group's log: the sender's, or 0 for
+        a revocation by a user that may revoke any lease.
         """
         # The state machine lets a user revoke only its own leases. A user that can write all keys
         # may revoke any lease, so the command is logged without a user.
@@ -117,8 +117,8 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """Return the encoded reply with a placeholder id if a read-only user opens a session, which
-        only writes need. Return None for any other request.
+        """Return the encoded reply with a placeholder id if a read-only user opens a session. No
+        session is stored, because only writes need one. Return None for any other request.
         """
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None
@@ -148,7 +148,8 @@ class Authorizer:
     def query(self, query: Query) -> Error | None:
         """Return an error if the user may not run `query`, and None otherwise.
 
-        A list of locks is instead restricted to those that the user may read.
+        If `query` lists locks and the user may read only some keys, it is not denied, but changed
+        to return only the locks that the user may read.
         """
         error = authorize_query(self._permissions, query, self._keys_of_lease)
         if error is not None:

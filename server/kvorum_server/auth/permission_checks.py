@@ -295,7 +295,6 @@ def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> Erro
 
 
 def authorize_capability(permissions: Permissions, capability: Capability) -> Error | None:
-    """Check that the user has `capability`."""
     if permissions.may(capability):
         return None
     # Membership changes and backups request the status first. A user that lacks `members` or

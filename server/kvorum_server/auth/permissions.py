@@ -20,7 +20,8 @@ class Permissions:
     """The combined permissions of a user's roles, precomputed for a fast check on every request.
 
     ``reads`` and ``writes`` are the sorted bounds of disjoint ranges. A key is in a range if an odd
-    number of bounds is less than or equal to it. An unbounded range has no upper bound.
+    number of bounds is less than or equal to it. If the last range is unbounded, only its start is
+    listed.
 
     >>> grants = [Grant(key=b"a", range_end=b"c", read=True), Grant(key=b"c", read=True)]
     >>> user = Permissions.of([Role(grants=grants, capabilities=["status"])])
@@ -90,7 +91,7 @@ def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
             bounds += (start, end)
         elif not end or end > bounds[-1]:  # the range extends the previous one
             bounds[-1] = end
-        if not end:  # an unbounded range has no upper bound
+        if not end:  # only the start of an unbounded range is listed
             bounds.pop()
     return tuple(bounds)
 

@@ -7,7 +7,8 @@ example, write permission on the prefix ``team-a/`` covers the lock ``team-a/nig
 has the form ``NUL kind NUL name NUL ...``, where NUL is a zero byte. Clients normally enclose the
 name in braces, which are not part of the name.
 
-Any other key that starts with a zero byte requires permission on all keys.
+Any other key that starts with a zero byte requires permission on all keys. So does a range that
+starts in one recipe's keys and extends beyond them.
 """
 
 from typing import Final

@@ -26,8 +26,8 @@ _FIXED, _RENEWABLE = 1, 2
 """The first byte of a token. Releases before 0.4 ignore it."""
 
 RESCUE_NUMBER = 0
-"""The id of the built-in rescue user, which has all permissions and is not in the user table. Its
-token requires access to a node's disk, which gives full access anyway.
+"""The id of the built-in rescue user, which has all permissions and is not in the user table. An
+operator needs access to a node's disk to create its token, and that access exposes all data anyway.
 """
 
 
