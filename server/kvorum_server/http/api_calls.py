@@ -98,7 +98,7 @@ class ApiCalls:
 
     @property
     def usage(self) -> tuple[int, int]:
-        """The calls of the more numerous kind, and their limit."""
+        """The number of waiting calls or of other calls, whichever is higher, and its limit."""
         return max(self._waiting_calls.usage, self._other_calls.usage)
 
     @contextlib.contextmanager
@@ -111,7 +111,9 @@ class ApiCalls:
         limit = self._waiting_calls if is_waiting else self._other_calls
         with limit.hold(backend.connection, backend.limited_user()):
             if isinstance(request.transport, PlainCall):
-                request.transport.leave_queue()  # lets a queued request start
+                # The request came over HTTP/2. It now counts against `limit`, so it can free its
+                # slot for a queued HTTP/2 request.
+                request.transport.leave_queue()
             self.running += 1
             try:
                 yield

@@ -268,8 +268,8 @@ class Dashboard:
 
 
 def _status_of(error: KvorumError) -> int:
-    """Return the REST API's status for `error`, mapped to the statuses that the dashboard's API has
-    always used.
+    """Return the REST API's status for `error`, reduced to the few statuses that clients of the
+    dashboard's API expect.
     """
     if isinstance(error, Compacted):
         return 400

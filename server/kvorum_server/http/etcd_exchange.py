@@ -39,7 +39,6 @@ Larger messages are converted one chunk at a time, so that they do not block the
 
 
 def json_response(document: object, status: int = HTTPStatus.OK) -> web.Response:
-    """Return an HTTP response whose body is `document` as compact JSON."""
     return web.Response(body=_compact(document), status=status, headers=HEADERS)
 
 
@@ -48,7 +47,7 @@ def error_response(failure: Failure, request: web.Request, *, is_stream: bool) -
     if is_stream:
         body = _stream_error(failure)
         response = web.Response(body=body, status=_http_status(failure), headers=HEADERS)
-        if request.version == HttpVersion11:  # Patroni reads a stream only if it is chunked
+        if request.version == HttpVersion11:  # the etcd client of Patroni needs chunked streams
             response.enable_chunked_encoding()
         return response
     document = {"error": failure.message, "message": failure.message, "code": failure.status.value}
@@ -87,7 +86,9 @@ class Signature:
 
 
 class JsonExchange(HttpExchange):
-    """The ``Exchange`` of a call whose requests and responses are JSON."""
+    """The ``Exchange`` of a call whose requests and responses are JSON. `recheck` returns an error
+    if the caller is no longer authorized.
+    """
 
     has_message = False
 
@@ -182,7 +183,6 @@ class JsonExchange(HttpExchange):
             self._queue(message)
 
     def respond(self, message: bytes, /) -> None:
-        """Queue the only response `message`."""
         self.post(message)
 
     async def finish(self, failure: Failure | None) -> web.StreamResponse:

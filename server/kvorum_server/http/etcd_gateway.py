@@ -116,7 +116,6 @@ class JsonGateway:
         self._calls = calls
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the HTTP routes of etcd's JSON API, including ``/version`` and ``/health``."""
         calls = [
             web.post(prefix + path, partial(self._call, name, self._signature(name)))
             for path, name in PATHS.items()

@@ -1,7 +1,7 @@
 """The counters and histograms that a node updates as it runs. No I/O.
 
-Values that can be read on demand, such as sizes and log positions, are collected by ``metrics.py``
-at scrape time.
+Values that can be read on demand, such as sizes and log indexes, are collected by ``metrics.py`` at
+scrape time.
 """
 
 from bisect import bisect_left
@@ -65,9 +65,11 @@ class Instruments:
         self.commits = Histogram()
         """Time on the leader from creating a log entry to committing it."""
         self.syncs = Histogram()
+        """Durations of the write-ahead log's syncs."""
         self.transitions: Counter[str] = Counter()
         """How often each replica event, such as "state lost", has occurred."""
         self.campaigns = 0
+        """The number of elections in which a replica of this node was a candidate."""
         self.leader_changes: Counter[GroupId] = Counter()
         self._leaders: dict[GroupId, str | int] = {}
 

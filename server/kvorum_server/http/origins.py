@@ -2,8 +2,8 @@
 
 A browser sends the user's cookie and can reach the user's private network, so requests from other
 origins are rejected. Unknown host names are rejected too, because an attacker could point a name at
-the node after the attacker's page has loaded and then read the responses. IP addresses cannot be
-rebound and are always allowed.
+the node after the attacker's page has loaded and then read the responses. IP addresses and
+``localhost`` cannot be rebound and are always allowed.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,7 +18,7 @@ class ForbiddenOrigin(Exception):
 def check_origin(host: str, origin: str, known: Iterable[str]) -> None:
     """Raise ForbiddenOrigin if a request with these Host and Origin headers is not allowed.
 
-    `known` contains the host names of the cluster's nodes.
+    `known` contains the host names of the cluster's nodes and those in ``--http-hosts``.
 
     >>> check_origin("10.0.0.7:7400", "", ())
     >>> check_origin("db1:7400", "http://db1:7400", ["db1"])

@@ -1,6 +1,7 @@
 """Responses to the Kubernetes-style probes ``/livez`` and ``/readyz``.
 
-The status is 200 or 503. The body has a line for each failed check, or for all checks if verbose.
+The status is 200 or 503. The body has a line for each required check that failed, or for all checks
+if verbose.
 """
 
 from collections.abc import Sequence

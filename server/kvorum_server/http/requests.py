@@ -18,8 +18,8 @@ def remember_caller(request: web.Request, caller: RemoteCaller) -> None:
 
 
 def caller_of(request: web.Request) -> RemoteCaller:
-    """Return the caller, with the token from the ``Authorization`` header or else from the login
-    cookie.
+    """Return the caller that :func:`remember_caller` has stored. Otherwise use the bearer token
+    from the ``Authorization`` header or else from the login cookie.
     """
     if CALLER in request:
         known: RemoteCaller = request[CALLER]

@@ -101,8 +101,10 @@ class HttpServer:
       media type.
     - `pages` lists additional routes for the node's main port.
     - `calls` counts the API calls that are running on those routes.
+    - `key_bytes_max` raises the limit on the length of a URL, which can contain keys.
     - `authorize` is a callback that checks whether a client may access a URL path.
     - `logins` verifies the passwords of HTTP Basic authentication.
+    - `rejections` counts the connections that are rejected at a limit.
     """
 
     def __init__(
@@ -134,7 +136,7 @@ class HttpServer:
 
     async def start(self, probe_address: str = "", files_max: int = PROBE_PORT_FILES_MAX) -> None:
         """Start serving HTTP on the node's main port. If `probe_address` is not empty, also serve
-        the health checks on that address, with at most `files_max` connections.
+        the health checks and metrics on that address, with at most `files_max` connections.
 
         Raise StorageError if the address cannot be bound.
         """
@@ -232,7 +234,7 @@ class HttpServer:
             is_static = not is_routed or request.path in FILES
             await self._authorize(request, "/" if is_static else request.path)
         if (missing := request.match_info.http_exception) is not None:
-            # Raising it would leave the request and its body in a reference cycle.
+            # Raising `missing` would leave the request and its body in a reference cycle.
             return web.Response(status=missing.status, text=missing.text, headers=missing.headers)
         try:
             return await handler(request)
@@ -243,7 +245,7 @@ class HttpServer:
             raise web.HTTPInternalServerError from None
 
     async def _authorize(self, request: web.Request, path: str) -> None:
-        """Raise an HTTP error unless the sender of `request` meets the requirement of `path`."""
+        """Raise an HTTP error unless the sender of `request` may access `path`."""
         connection = connection_of(request)
         if connection is not None and (reason := connection.check_tls(request.path)):
             raise web.HTTPUnauthorized(text=f"{reason}\n")

@@ -1,4 +1,6 @@
-"""``If-Match`` and ``If-None-Match`` (RFC 9110, section 13). A key's entity tag is its revision."""
+"""``If-Match`` and ``If-None-Match`` (RFC 9110, section 13). A key's entity tag is its
+``mod_revision``.
+"""
 
 import re
 from dataclasses import dataclass
@@ -34,7 +36,9 @@ class Tags:
 
 
 def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags | None:
-    """Parse `header`, or return None if it is absent. Raise InvalidRequest if it is malformed."""
+    """Parse `header`, or return None if it is absent. Raise InvalidRequest if it is malformed. Weak
+    tags, such as ``W/"7"``, are ignored unless `accepts_weak`.
+    """
     if header not in request.headers:
         return None
     text = ",".join(request.headers.getall(header)).strip()
@@ -53,7 +57,7 @@ def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags
 
 
 class Preconditions:
-    """The two headers of a request. An instance is false if the request has neither."""
+    """A request's ``If-Match`` and ``If-None-Match``. An instance is false if both are absent."""
 
     def __init__(self, request: web.Request) -> None:
         self._match = parse_tags(request, "If-Match", accepts_weak=False)
