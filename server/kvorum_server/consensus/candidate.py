@@ -32,6 +32,7 @@ class Candidate:
         self.core = core
         self.is_pre_vote = is_pre_vote
         self.connection_lost = connection_lost
+        """Whether this replica campaigns because it has lost its connection to the leader."""
         self.tally = Tally()
         self.votes: dict[ReplicaId, VoteResponse] = {}
         """The granted votes. This replica's own vote is added once it is durable."""

@@ -46,10 +46,7 @@ from kvorum_server.types import (
 )
 
 LOG_OVERRUN = 2
-"""The hard limit on committed entries in the in-memory log, as a multiple of ``log_bytes_max``.
-
-Above this limit, a leader rejects new proposals until the log has been compacted.
-"""
+"""The hard limit on committed entries in the in-memory log, as a multiple of ``log_bytes_max``."""
 
 
 class ConsensusCore:
@@ -76,7 +73,12 @@ class ConsensusCore:
     """Whether this node's disk is slow, and no quorum is clearly faster; set by the node."""
 
     quorum_ticks: int
-    """The duration of a slow sync that every reachable quorum needs, or 0; set by the node."""
+    """How long a candidate must wait for other voters to sync their votes; set by the node.
+
+    It is the sync duration of the slowest peer in the fastest quorum that can elect this replica.
+    It is 0 if that quorum has no slow peer, if no quorum is reachable, and on the leader (see
+    ``multigroup/fitness.py``).
+    """
 
     watched: bool
     """Whether clients watch this replica; set by the node. The leader sends a watched follower new
@@ -116,9 +118,12 @@ class ConsensusCore:
     ) -> None:
         """Start as a follower from the durable state.
 
-        `log_start` is the (index, term) of the last compacted entry, and `configuration` the
-        membership at that index. `applied` may exceed the saved commit index, which is safe because
-        only committed entries are applied.
+        `log_start` is the (index, term) of the last compacted entry, `log_start_stamp` is its log
+        time, and `configuration` is the membership at that index. `applied` may exceed the saved
+        commit index, which is safe because only committed entries are applied.
+
+        `boot` is the number of times that the node has started. It keeps the ids of read rounds
+        unique across restarts.
         """
         self.elections = elections
         self.voter = Voter(self, elections)
@@ -148,7 +153,9 @@ class ConsensusCore:
         self.rebuilding = rebuilding
         self.now_ms = 0
         self._leader_log_time = (0, 0)
-        """The term and the log time of the latest heartbeat."""
+        """The term and log time of the latest heartbeat, or of the moment at which this replica
+        last stopped leading.
+        """
         # The node passes its own tick count to each of its replicas. All leaders on the node
         # therefore send their heartbeats in the same tick.
         self.ticks = ticks
@@ -192,8 +199,8 @@ class ConsensusCore:
         return self.state.tick() or self._must_save
 
     def save_commit(self) -> None:
-        """Write the commit index if it has advanced and the disk is not full, so that a restart
-        does not forget the index.
+        """Make the next :meth:`ready` include the commit index in its hard state, so that a restart
+        does not forget the index. Do nothing if the index has not advanced or the disk is full.
         """
         if min(self.commit, self.log.durable) > self._saved.commit and not self.disk_full:
             self._must_save = True
@@ -215,13 +222,16 @@ class ConsensusCore:
         """The ticks that slow disks add to the election timeout.
 
         A replica with a slow disk waits longer, so that a faster voter campaigns first. Without a
-        leader, the delay also gives slow voters time to make their votes durable. A vote can take
-        two syncs, because it may have to wait for one that is already running.
+        leader, the delay also gives slow voters time to make their votes durable.
         """
+        # A vote can take two syncs, because it may have to wait for one that is already running.
+        # Three of the voters' syncs cover that with a margin. This replica's own sync has the
+        # higher factor, so a slow replica waits longer than the voters that wait for it.
         delay = max(4 * self.slow_ticks, 3 * self.quorum_ticks if self.leader is None else 0)
         if not self.slow_ticks:
             return delay
-        # Candidates that start within one sync split the vote, so the random part must grow too.
+        # Candidates that start within one sync of each other split the vote. To spread them, add up
+        # to five more syncs, in proportion to where the random `timeout` is in its range.
         shortest, longest = self.config.election_ticks_min, self.config.election_ticks_max
         if self.timeout < shortest:  # the short timeout after the leader has stepped down
             shortest, longest = 1, STEP_DOWN_TICKS_MAX + 1
@@ -233,9 +243,10 @@ class ConsensusCore:
         self.ticks = ticks
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a message from another replica, and drop it if it is stale.
+        """Handle a message from another replica, or this replica's own durable vote.
 
-        Terms and votes are handled here; everything else is passed to the current role.
+        Vote and pre-vote requests, and messages of older terms, are passed to ``Voter``. All others
+        are passed to the current role.
         """
         if isinstance(message, PreVoteRequest):
             self.voter.handle_pre_vote(source, message)
@@ -279,7 +290,8 @@ class ConsensusCore:
     ) -> Entry | ProposeRejection:
         """Append an entry on the leader and return it, or return the reason for rejecting it.
 
-        The entry is not yet durable or committed.
+        `stamp` is the entry's log time, and `level` the feature level under which replicas apply
+        it. The entry is not yet durable or committed.
         """
         assert kind is not EntryKind.CONFIGURATION, "use reconfigure for configuration entries"
         if not isinstance(self.state, Leader):
@@ -292,7 +304,8 @@ class ConsensusCore:
         """Append an entry that changes the members to `configuration`, effective when appended.
 
         Reject the change if this replica is not the leader or, for example, the previous change is
-        uncommitted. The caller checks whether new voters have caught up.
+        uncommitted. The caller checks whether new voters have caught up. `stamp` and `level` are as
+        in :meth:`propose`.
         """
         if not isinstance(self.state, Leader):
             return ProposeRejection.NOT_LEADER
@@ -335,7 +348,6 @@ class ConsensusCore:
 
     @property
     def applied_index(self) -> int:
-        """The index of the last applied entry."""
         return self._applied
 
     def transfer(self, target: ReplicaId) -> bool:
@@ -359,7 +371,8 @@ class ConsensusCore:
             self.become_follower(self.term, None, reason)
 
     def connection_lost(self, replica: ReplicaId) -> None:
-        """Record the lost connection to `replica`, and start a pre-vote if it is the leader.
+        """Record the lost connection to `replica`, and normally start a pre-vote if that replica is
+        the leader.
 
         The caller must first allow a short, random time for reconnecting.
         """
@@ -371,7 +384,6 @@ class ConsensusCore:
             self.campaign(connection_lost=True)
 
     def connection_restored(self, replica: ReplicaId) -> None:
-        """Record that the connection to the node of `replica` is restored."""
         self.disconnected.discard(replica)
 
     def compact(self, index: int) -> SnapshotMeta:
@@ -448,7 +460,6 @@ class ConsensusCore:
     # --- Output ---
 
     def has_ready(self) -> bool:
-        """Return whether ``ready()`` has any output."""
         return bool(self.output.messages) or self.has_more_than_messages()
 
     def has_more_than_messages(self) -> bool:
@@ -527,7 +538,6 @@ class ConsensusCore:
 
     @property
     def log_bytes(self) -> int:
-        """The size of the in-memory log in bytes."""
         return self.log.bytes
 
     @property
@@ -585,7 +595,6 @@ class ConsensusCore:
         return isinstance(self.state, Leader) and self.log.term_of(self._applied) == self.term
 
     def status(self) -> Status:
-        """Return a consistent view of this replica's state."""
         leader = self.state if isinstance(self.state, Leader) else None
         return Status(
             replica=self.replica,
@@ -651,7 +660,6 @@ class ConsensusCore:
         self.commit = index
 
     def may_campaign(self) -> bool:
-        """Return whether this replica has a vote and is not rebuilding."""
         return self.has_vote() and not self.rebuilding
 
     def has_vote(self) -> bool:
@@ -729,9 +737,6 @@ class ConsensusCore:
         self.record_role_change(reason)
 
     def _enter_term(self, term: int) -> None:
-        """Set the current term to `term` and clear this replica's vote. Drop the old term's
-        messages that are still waiting for a disk sync.
-        """
         self.term = term
         self.vote = 0
         # A queued acknowledgement could become false: the new term's leader may replace the

@@ -1,8 +1,8 @@
 """Leader elections: the shared voting rules, and an interface that Raft and Multi-Paxos implement.
 
 Each protocol has its own rule for which candidates may win. In both, a replica votes at most once
-per term. It does not vote if it may have lost data on disk. Nor does it vote while its leader is
-active, unless that leader is transferring its leadership.
+per term. It does not vote if it may have lost its log. Nor does it vote while its leader is active,
+unless that leader is transferring its leadership.
 """
 
 from collections.abc import Mapping

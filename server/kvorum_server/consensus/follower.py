@@ -30,7 +30,9 @@ STEP_DOWN_TICKS_MAX = 3
 
 
 REBUILDING_WAIT_TIMEOUTS = 3
-"""The number of election timeouts that a rebuilding follower waits before it campaigns."""
+"""The number of election timeouts that a rebuilding follower waits before it campaigns, so that a
+voter with an intact state can win first.
+"""
 
 
 class Follower:

@@ -1,8 +1,8 @@
 """Bounds the staleness of a replica's state.
 
-A read round proves that the log up to some index has every write that was committed before some
-time. That stays true in later terms and roles, so the bound outlasts the leader. It does not
-outlast the process, because the time is from the node's monotonic clock.
+A read round (see ``reads.py``) proves that the log up to some index has every write that was
+committed before some time. That stays true in later terms and roles, so the bound outlasts the
+leader. It does not outlast the process, because the time is from the node's monotonic clock.
 """
 
 
@@ -13,7 +13,7 @@ class Freshness:
 
     def __init__(self) -> None:
         self._applied = (0, 0)
-        """The pair before ``_pending``. Its index has been applied."""
+        """The pair before ``_pending``. Its index had been applied when it was moved here."""
         self._pending = (0, 0)
         """The newest pair that was kept. Its index may not have been applied yet."""
         self.log_time = 0
@@ -32,4 +32,5 @@ class Freshness:
         """Return the latest time at which the state at `applied` was provably current, or 0."""
         if self._pending[0] <= applied:
             return self._pending[1]
+        # `applied` can decrease, when a lost state is rebuilt from an older snapshot.
         return self._applied[1] if self._applied[0] <= applied else 0

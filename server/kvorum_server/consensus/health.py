@@ -1,7 +1,7 @@
 """A leader's view of the health of its group: which replicas respond, which have free disk space,
 and which have lost their state machine data.
 
-The information comes from heartbeat responses and is valid for one term only.
+The information comes from the followers' responses and is valid for one term only.
 """
 
 from collections.abc import Mapping
@@ -36,7 +36,7 @@ class ReplicaHealth:
         return has_quorum(self._core.log.configuration, self._active())
 
     def responsive_replicas(self) -> frozenset[ReplicaId]:
-        """Return the leader and the replicas that responded within the maximum election timeout."""
+        """Return the result of ``_active`` without the followers that have not responded yet."""
         return frozenset(
             replica
             for replica in self._active()
@@ -84,9 +84,9 @@ class ReplicaHealth:
         return has_quorum(self._core.log.configuration, with_space)
 
     def _keeps_up(self, progress: Progress) -> bool:
-        """Return whether a follower is at most slightly behind the commit index. `progress` is its
-        replication state. While the leader is still probing for the end of the follower's matching
-        log, return True unless too many probes went unanswered.
+        """Return whether a follower is at most slightly behind the commit index. While the leader
+        is still probing for the end of the follower's matching log, return True unless too many
+        probes went unanswered.
         """
         if progress.state is ProgressState.PROBE:
             return progress.lost_probes < LOST_PROBES_MAX

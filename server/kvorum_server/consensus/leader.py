@@ -1,7 +1,7 @@
 """The leader role: replication, commit, read confirmation and leader transfer.
 
 A Leader object lives for one term, as does its per-follower state. Responses of older terms never
-reach it. Section numbers refer to the Raft paper.
+reach it. ``reads.py`` describes read rounds, and ``progress.py`` describes probes.
 """
 
 from collections.abc import Iterator
@@ -150,7 +150,8 @@ class Leader:
         """Send heartbeats, or step down if no quorum has responded recently or the disk has
         stalled.
 
-        Stepping down only lets clients find a working leader; reads rely on read rounds.
+        Stepping down lets clients find a working leader. Linearizable reads do not depend on it,
+        because each of them confirms the leadership with a quorum.
         """
         core = self.core
         if not self.health.has_active_quorum():
@@ -265,9 +266,7 @@ class Leader:
             self.snapshot_failed(replica)
 
     def all_applied(self) -> None:
-        """Continue a pending leadership transfer, now that this leader has applied all its entries.
-        If the target replica has the whole log, send it TimeoutNow so that it starts an election.
-        """
+        """Continue a pending leadership transfer, now that all entries are applied."""
         if self.transferee is not None:
             self._hand_over(self.followers[self.transferee])
 
@@ -377,10 +376,8 @@ class Leader:
         return progress.disk_full and self.health.quorum_has_space()
 
     def _last_sendable_index(self, progress: Progress) -> int:
-        """Return the highest log index that the leader may send to a follower now. `progress` is
-        the follower's replication state.
-
-        A voter may get the whole log. A learner gets only committed entries.
+        """Return the highest log index that the leader may send to a follower: the end of the log
+        for a voter, and the commit index for a learner.
         """
         core = self.core
         # Suppose that an uncommitted entry reached only a learner, and the leader then crashed. The

@@ -17,7 +17,6 @@ ENTRY_OVERHEAD_BYTES = 64
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Return the size of `entry` in memory and in messages."""
     return len(entry.payload) + ENTRY_OVERHEAD_BYTES
 
 
@@ -77,7 +76,8 @@ class Log:
         entries: Sequence[Entry],
     ) -> None:
         """Create a log from `entries`, which are already on disk. `start` is the (index, term) just
-        before the first entry, and `configuration` is the group's membership at that index.
+        before the first entry. `start_stamp` and `configuration` are the log time and the group's
+        membership at that index.
         """
         self.start_index, self.start_term = start
         self.start_stamp = start_stamp
@@ -125,7 +125,9 @@ class Log:
 
     @property
     def configuration_index(self) -> int:
-        """The index of the entry that contains the active configuration."""
+        """The index of the entry that contains the active configuration. If that entry is
+        compacted, the result is at most ``start_index``.
+        """
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
@@ -151,9 +153,7 @@ class Log:
         return self._entries[first - self.start_index - 1 : last - self.start_index]
 
     def bytes_after(self, index: int) -> int:
-        """Return the total size in bytes of the log entries after `index`. The caller must ensure
-        that these entries have not been compacted.
-        """
+        """Return the total size of the entries after `index`, which must not be compacted."""
         assert index >= self.start_index, "the entries are compacted"
         return sum(map(entry_bytes, self._entries[index - self.start_index :]))
 
@@ -197,7 +197,6 @@ class Log:
     # --- Appending ---
 
     def append(self, entry: Entry) -> None:
-        """Append `entry` to the log. Its index must be ``last_index + 1``."""
         assert entry.index == self.last_index + 1, "the log must be contiguous"
         assert entry.term >= self.last_term, "terms must not decrease along the log"
         if entry.kind is EntryKind.CONFIGURATION:

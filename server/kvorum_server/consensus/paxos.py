@@ -1,4 +1,4 @@
-"""Multi-Paxos: any replica can be elected, and then recovers the entries that it lacks.
+"""Multi-Paxos: a replica with an incomplete log can be elected, and then fetches what it lacks.
 
 This is the protocol of "Paxos Made Simple" (Lamport, 2001) and "Paxos Made Live" (Chandra et al.,
 2007) on a log without gaps. ``docs/reference/consensus.md`` describes the trade-offs for users.
@@ -48,8 +48,7 @@ class Paxos:
     __slots__ = ()
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """Return the lowest term above `term` that is reserved for `replica`. As with Paxos ballot
-        numbers, each term belongs to exactly one replica.
+        """Return the lowest term above `term` that is reserved for `replica`.
 
         >>> paxos = Paxos()
         >>> paxos.next_term(0, 2), paxos.next_term(2, 3), paxos.next_term(3, 2)

@@ -46,9 +46,7 @@ class Progress:
     matched: int = 0
     state: ProgressState = ProgressState.PROBE
     probing: bool = False
-    """Whether the leader awaits the response to a probe: an append request that tests where the
-    follower's log matches its own. Always False outside ``ProgressState.PROBE``.
-    """
+    """Whether a request of the PROBE state (a *probe*) is in flight."""
     lost_probes: int = 0
     """The consecutive probes that the follower has ignored while it responded to heartbeats."""
     inflight: deque[int] = field(default_factory=deque)
@@ -137,16 +135,14 @@ class Progress:
             self.become_probe(max(self.matched, min(refused_index - 1, common_index)) + 1)
 
     def become_probe(self, next_index: int) -> None:
-        """Switch to the PROBE state, in which the leader sends one append request at a time to find
-        where the follower's log matches its own. `next_index` is the first entry to try.
-        """
+        """Switch to the PROBE state. `next_index` is the first entry to try."""
         assert next_index > self.matched, "next_index must be greater than matched"
         self._become(ProgressState.PROBE)
         self.next_index = next_index
 
     def become_snapshot(self) -> None:
-        """Record that the follower needs a snapshot, because the leader has compacted the entries
-        that it lacks. In this state, the core sends only append requests without entries.
+        """Switch to the SNAPSHOT state, in which the core sends only append requests without
+        entries.
         """
         assert self.state is not ProgressState.SNAPSHOT, "one snapshot at a time"
         self._become(ProgressState.SNAPSHOT)

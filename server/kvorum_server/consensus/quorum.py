@@ -23,7 +23,7 @@ class ElectionOutcome(enum.Enum):
 
 
 def majority(voters: int) -> int:
-    """Return the smallest number that is more than half of `voters`.
+    """Return the smallest integer that is more than half of `voters`.
 
     >>> [majority(voters) for voters in (1, 2, 3, 4, 5)]
     [1, 2, 2, 3, 3]

@@ -31,13 +31,9 @@ class Raft:
         return log.is_up_to_date(request.last_index, request.last_term)
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a response that grants the vote for `term`."""
         # Unlike a Multi-Paxos candidate, a Raft candidate does not need the voter's last log index
         # and term, so `log` is unused.
         return VoteResponse(term, granted=True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Make the replica that has won the election the leader immediately. In Raft, the winner
-        already has all committed entries.
-        """
         core.become_leader()

@@ -25,13 +25,15 @@ from kvorum_server.types import (
 class ReadRounds:
     """One replica's read rounds, across all terms since the process started.
 
-    At most one round is in flight, and the reads that arrive during it share the next round. Every
-    heartbeat carries the current round, so a lost heartbeat only delays the round.
+    A *round* is one confirmation of the leadership. At most one is in flight, and the reads that
+    arrive during it share the next round. Every heartbeat carries the current round, so a lost
+    heartbeat only delays the round.
     """
 
     boot: int
     """The number of times that the node has started, which is part of each round's id."""
     counter: int = 0
+    """The number of rounds that this process has started, which is the other part of the id."""
     round: ReadRound = NO_ROUND
     """The round in flight, or NO_ROUND."""
     index: int = 0

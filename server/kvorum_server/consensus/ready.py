@@ -55,6 +55,7 @@ class Ready:
     """The output of a consensus core since the last call of ``ConsensusCore.ready``."""
 
     hard_state: HardState | None
+    """The term, vote and commit index to write, or None if no write is needed."""
     entries: list[Entry]
     """The entries to write with ``hard_state``, after those of all earlier ``Ready`` objects. Once
     they are durable, pass the last one's index and term to ``ConsensusCore.appended``.
@@ -69,12 +70,14 @@ class Ready:
     the replica itself, such as a candidate's own vote, is passed to ``step``.
     """
     committed: list[Entry]
-    """Entries that are committed *and* locally durable, each delivered once and in order. The
-    caller applies them and then calls ``applied(index)``.
+    """Entries that are committed *and* locally durable, in order. The caller applies them and then
+    calls ``applied(index)``. An entry is delivered again only if ``ConsensusCore.rebuild`` has
+    restored an older state.
     """
     reads: list[ReadReady]
     snapshot_targets: list[ReplicaId]
-    """Replicas that need a snapshot, because the entries that they lack are compacted.
+    """Replicas that lack compacted entries. The caller sends those entries from its disk, or sends
+    a snapshot.
 
     A transfer is complete when the replica's ``matched`` reaches the snapshot's index. The caller
     reports a transfer that times out with ``snapshot_failed``.
@@ -98,7 +101,9 @@ class ProposeRejection(enum.Enum):
 
     NOT_LEADER = "not leader"
     TRANSFERRING = "leadership is being handed over"
+    """A leader transfer is in progress, or the leader has lost its state and must start one."""
     LOG_FULL = "too many bytes are not committed yet"
+    """The uncommitted entries, or the committed ones that await compaction, are too large."""
     RECONFIGURING = "the configuration in force, or the leader's first entry, is not committed yet"
 
 
@@ -110,16 +115,20 @@ class Status:
     role: Role
     term: int
     vote: ReplicaId
+    """The replica that got this replica's vote in ``term``, or 0."""
     leader: ReplicaId | None
     commit: int
     applied: int
     durable: int
+    """The index of the last entry that this replica has synced to disk."""
     first_index: int
+    """The index of the first entry that is not compacted."""
     last_index: int
     configuration: Configuration
     matched: dict[ReplicaId, int]
     """On the leader: the highest index that each replica is known to have stored durably."""
     log_bytes: int
+    """The size of the in-memory log."""
     fresh_at: int = 0
     """The latest time (monotonic ms) at which the applied state was provably current, or 0."""
     responsive_replicas: frozenset[ReplicaId] = frozenset()
