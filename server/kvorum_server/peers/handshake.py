@@ -1,9 +1,10 @@
 """The handshake that starts every stream between two nodes.
 
 Each side sends a PeerHello and validates the other's. The rejecting side closes the stream with a
-one-line reason and remedy. A *fresh* node, one that belongs to no cluster yet, treats every
-rejection except `NotExpected` as fatal, because an operator is watching its first start. A cluster
-member logs the rejection and continues, so that an outsider cannot stop a healthy member.
+one-line reason and remedy. A *fresh* node, one that belongs to no cluster yet, stops if a handshake
+that it has started ends in any rejection except `NotExpected`, because an operator is watching its
+first start. A cluster member stops only if it was removed, or if most peers reject it and none is
+connected, so that an outsider cannot stop a healthy member.
 
 The handshake detects a node that runs on a copy of a data directory in two ways:
 
@@ -52,8 +53,10 @@ class LocalNode:
     boot: int
     """The number of times that a node has started on this data directory."""
     supported_level: int
+    """The highest feature level that this node supports."""
     initial_cluster_hash: bytes
     bootstrap: Bootstrap | None
+    """The cluster's bootstrap record, or None on a fresh node."""
     choices: Mapping[str, str] = field(default_factory=dict)
     """The cluster's values of the options ``consensus`` and ``write_quorum``. A fresh node has its
     configured values.
@@ -67,6 +70,7 @@ class LocalNode:
     address: str = ""
     zone: str = ""
     weight: int = 1
+    """The node's relative share of the replicas (see ``placement/ring.py``)."""
     joining: bool = False
     """Whether the node was started to join a running cluster."""
     discovers: bool = False
@@ -84,6 +88,7 @@ class LocalNode:
     initial_level: int = 0
     """The highest feature level at which a new cluster may start; 0 = no limit."""
     accepts_plaintext: bool = False
+    """Whether this node accepts connections without TLS."""
 
     def hello(self) -> PeerHello:
         """Return the first message of a peer stream."""
@@ -279,7 +284,7 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
 
 
 def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
-    """Return the first consensus option on which the two nodes disagree, or None."""
+    """Return the first option of ``choices`` on which the two nodes disagree, or None."""
     for option, value in sorted(other.choices.items()):
         if own.choices.get(option, value) != value:
             return option

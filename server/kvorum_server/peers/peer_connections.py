@@ -21,6 +21,7 @@ from kvorum_server.types import Contact, NodeId
 EXCHANGE = "Peer/Exchange"
 HELLO_SECONDS_MAX = 2.0
 CLOSE_SECONDS = 0.2
+"""How long a stopping node waits for its incoming streams to end."""
 LAST_FRAME_SECONDS_MAX = 1.0
 
 EXPECTED = (StreamBroken, MalformedFrame, RejectedByPeer)

@@ -17,6 +17,7 @@ PEER_MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The hard limit for incoming frames. A larger frame ends the stream."""
 
 ENVELOPE_BYTES: Final = 64
+"""The assumed size of a message or log entry without its payload."""
 
 Packet = list[Envelope] | bytes
 """Queued data for one peer: messages, or an already encoded frame."""

@@ -62,6 +62,7 @@ ACCEPT_GRACE_SECONDS = 0.03
 FALLBACK_DIAL_SECONDS = 4.0
 """How often a node dials a disconnected peer that is responsible for dialling."""
 WARNINGS_MAX = 256
+"""The number of warnings that are remembered so that they are not logged again."""
 
 # The gRPC status codes with which a peer stream can end.
 REFUSED = "FAILED_PRECONDITION"
@@ -210,8 +211,9 @@ class Dialling:
 class PeerStreams:
     """Manages all streams between a node and its peers.
 
-    The callback `dial` takes a peer's address, and must keep connecting to that address. The
-    callback `expelled` is called with the reason if the peers reject this node.
+    The callback `post` queues an event for the next turn. `dial` receives a peer's address, and
+    must keep connecting to that address. `expelled` is called with the reason if a rejected
+    handshake or a removal must stop this node.
     """
 
     def __init__(
@@ -244,8 +246,8 @@ class PeerStreams:
         """
         self._first_members: list[Contact] = []
         """The addresses of the cluster's other members at the time this node joined. They are used
-        until this node has received the cluster's metadata, because the members that created the
-        cluster may have been removed long ago.
+        until this node has received the catalog, because the members that created the cluster may
+        have been removed long ago.
         """
         self.hellos: dict[NodeId, PeerHello] = {}
         """The latest handshake message of each node that has connected to this process."""
@@ -586,7 +588,6 @@ class PeerStreams:
         """Log the `rejection` of a dialled peer. If it is permanent, stop a fresh node."""
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
-        # Every rejection except NotExpected is treated as permanent.
         if is_fresh and not isinstance(rejection, NotExpected):
             self._expelled(str(rejection))
 
@@ -692,7 +693,9 @@ class PeerStreams:
         return StreamDecision(peer)
 
     def grace_seconds(self, random: float) -> float:
-        """Return the seconds that a disconnected peer has to reconnect before it counts as lost."""
+        """Return the seconds that a disconnected peer has to reconnect before it counts as lost.
+        `random` is a random number from 0 to 1.
+        """
         return ACCEPT_GRACE_SECONDS + random * self.retry_seconds_max
 
     def report_lost(self, identity: NodeId) -> None:
