@@ -1,8 +1,8 @@
 """The catalog's table of continuous backups: the last report of each archive's archiver.
 
-An archiver has no local state, so it reports damage or a gap only once. The row keeps these
-findings until they leave the archive's retention, or until ``kvorum backup unfollow`` deletes the
-row.
+An archiver has no local state, so it reports corruption (the field ``damage``) or a gap only once.
+The row keeps these findings until they leave the archive's retention, or until ``kvorum backup
+unfollow`` deletes the row.
 """
 
 import math
@@ -18,7 +18,7 @@ would stall its archiver.
 """
 REPORT_BYTES_MAX = 16_384
 UNNAMED = ""
-"""The location of every report below level 8, and of the reports of release 0.5."""
+"""The location of all reports below ``ARCHIVE_REPORTS_LEVEL``, and of those of release 0.5."""
 
 
 class ArchiveReports:

@@ -24,7 +24,9 @@ from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
 
 CATALOG_VOTERS_MAX = 5
-"""The catalog's voters, unless the partitions have seven replicas (see ``catalog_voters``)."""
+"""The usual limit on the catalog's voters. ``catalog_voters`` returns a higher one if the
+partitions have seven replicas.
+"""
 
 
 def make_bootstrap(
@@ -46,7 +48,8 @@ def make_bootstrap(
     """Return the bootstrap record of a new cluster. `members` is an ordered tuple of (name,
     address).
 
-    `zones` and `weights` default to no zone and 1. `users` come from a backup, if any. Raise
+    `zones` and `weights` default to no zone and 1. `users` come from a backup, if any. `settings`
+    provides the limits that all replicas share, and `level` is the initial feature level. Raise
     ConfigError for fewer nodes than `replicas`, or an invalid write quorum or number of partitions.
     """
     if partitions > UINT32_MAX:
@@ -90,8 +93,9 @@ def initial_replicas(config: Config, nodes: int) -> int:
 
 
 def catalog_voters(replicas: int, level: int) -> int:
-    """Return the catalog's number of voters. It tolerates at least as many failures as a partition
-    with `replicas`, except that it has at most five voters below ``REPLICAS_LEVEL``.
+    """Return the catalog's maximum number of voters. With that number, the catalog tolerates at
+    least as many failures as a partition with `replicas`, except that it has at most five voters
+    below ``REPLICAS_LEVEL``.
     """
     return VOTERS_MAX if replicas >= VOTERS_MAX and level >= REPLICAS_LEVEL else CATALOG_VOTERS_MAX
 
@@ -132,7 +136,7 @@ def ignored_settings(
     config: Config, bootstrap: Bootstrap, raised: Mapping[str, int] = MappingProxyType({})
 ) -> list[str]:
     """Return a warning for each cluster limit that this node sets differently, or that is reduced
-    to the option's maximum.
+    to the option's maximum. `raised` has the limits that were raised after the bootstrap.
     """
     kept = with_raised(with_cluster_settings(config, bootstrap), raised)
     defaults = Config()
@@ -195,8 +199,8 @@ def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, st
 def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
     """Return each group's initial configuration, which depends only on `bootstrap`.
 
-    The catalog is on every node, but not all of them vote. A partition is on ``bootstrap.replicas``
-    nodes, preferred leader first.
+    The catalog is on every node, and the first ``catalog_voters`` nodes vote. A partition is on
+    ``bootstrap.replicas`` nodes, preferred leader first.
 
     >>> members = [InitialMember(identity=identity) for identity in (11, 22, 33)]
     >>> groups = initial_configurations(Bootstrap(members=members, partitions=1, replicas=2))

@@ -1,7 +1,8 @@
 """The state machine of the *catalog* (group 0): members, placement, feature level, users and roles.
 
-``roster.py`` and ``auth/accounts.py`` implement the changes. This module validates and applies
-commands, stores the result and serves queries.
+The catalog also stores the cluster's limits and the status of backups. ``roster.py``,
+``archive_reports.py`` and ``auth/accounts.py`` implement most changes. This module validates and
+applies commands, stores the result and serves queries.
 
 All commands are idempotent, so the catalog has no sessions and rejects commands that use one.
 """
@@ -434,7 +435,8 @@ class CatalogMachine:
         if submission.HasField("set_token_key"):
             self._must_replace_key = False
         elif submission.HasField("set_password"):
-            # Below feature level 5, the version in a restored cluster can fall and later repeat.
+            # Below feature level 5, a password's version in a restored cluster can fall and later
+            # repeat.
             user = self.accounts.users[submission.set_password.name]
             is_reused = user.password_version == self._restored_versions.get(user.number)
             if is_reused or user.password_version <= before.users[user.name].password_version:
@@ -470,7 +472,9 @@ class CatalogMachine:
                 self._overlay.put(self._key(table, name.encode()), row)
 
     def _change(self, submission: Submission, index: int) -> None:
-        """Apply a change of the members, placements or feature level. Raise CatalogRejection."""
+        """Apply a change of the members, placements or feature level. Raise CatalogRejection if the
+        change is invalid.
+        """
         roster = self.roster
         match submission.WhichOneof("command"):
             case "set_member":
@@ -590,7 +594,6 @@ class CatalogMachine:
 
     @property
     def level(self) -> int:
-        """The cluster's feature level."""
         return self._level
 
     @property

@@ -66,7 +66,7 @@ def ring_nodes(
 def target_nodes(
     roster: Roster, nodes: Collection[RingNode], *, partitions: int, replicas: int
 ) -> Targets:
-    """Return the nodes that should hold each partition, with as few replica moves as possible."""
+    """Return the nodes that should hold each partition, keeping existing replicas if possible."""
     present = {placement.group: _voters(placement) for placement in roster.partitions}
     return place(present, nodes, partitions=partitions, replicas=replicas)
 
@@ -93,7 +93,7 @@ def next_changes(
       replacement, and stays until the replacement has caught up.
 
     The function keeps no state, so planning can continue on another node after a leader change.
-    Each command carries the version of the assignment that it changes, so only one of two competing
+    Each command carries the version of the placement that it changes, so only one of two competing
     commands takes effect.
     """
     possible = {node.identity for node in nodes}

@@ -50,7 +50,9 @@ class RingNode:
     identity: NodeId
     number: int
     zone: str = ""
+    """The failure domain. A group's replicas are spread over the zones."""
     weight: int = 1
+    """The node's relative share of the replicas and of the preferred leaders."""
     accepts: bool = True
     """Whether new replicas may be placed on the node. It is false if, for example, the node is
     unreachable or its disk is full. The node then keeps its existing replicas.
@@ -113,8 +115,8 @@ def place(
 
     Consistent hashing alone would give some nodes 50% more load than others. Each node is therefore
     filled only up to its fair share, which depends on its weight. Replicas then move one at a time
-    from the fullest node to the emptiest, until the two differ by at most one. Preferred leaders
-    are balanced in the same way.
+    from the fullest node to the emptiest, until their deviations from their shares differ by at
+    most one, or no move is possible. Preferred leaders are balanced in the same way.
 
     Existing replicas stay where possible. When a node is added, replicas normally move only to it.
 

@@ -49,6 +49,7 @@ class Roster:
     removed: dict[NodeId, MemberInfo] = field(default_factory=dict)
     placements: dict[GroupId, Placement] = field(default_factory=dict)
     reports: dict[GroupId, GroupReport] = field(default_factory=dict)
+    """The actual members of each group, as last reported by its leader."""
 
     @classmethod
     def from_bootstrap(cls, bootstrap: Bootstrap) -> "Roster":
