@@ -1,12 +1,12 @@
 """Turns the bytes of a DNS query into the bytes of its response.
 
 A node is authoritative only for its own zones. It returns REFUSED for other zones and for zone
-transfers (AXFR), and never recurses. Records reflect the node's current view of the cluster, so
-their TTL is short (``TTL_SECONDS``).
+transfers (AXFR and IXFR), and never recurses. Records reflect the node's current view of the
+cluster, so their TTL is short (``TTL_SECONDS``).
 
 A node returns SERVFAIL if it has no reliable view of the cluster. The name ``leader.<zone>``
-resolves to the leader's address, and also gets SERVFAIL if the node knows no healthy leader. After
-SERVFAIL, most resolvers try the next server.
+resolves to the leader of the first partition, and also gets SERVFAIL if the node knows no healthy
+leader. After SERVFAIL, most resolvers try the next server.
 """
 
 import struct

@@ -1,8 +1,9 @@
 """Builds the list of cluster members, with their health, that a node publishes through DNS.
 
-A member is healthy if this node is connected to it and it is not leaving, draining or stopping. A
-connection breaks as soon as the peer process dies, regardless of leadership. A dead node therefore
-disappears from all DNS responses after one failed reconnect.
+A member is healthy if it is this node or a connected peer, and is not leaving or draining. This
+node also counts itself as unhealthy while it stops. A connection breaks as soon as the peer process
+dies, regardless of leadership. A dead node therefore disappears from all DNS responses after one
+failed reconnect.
 
 A node publishes the list only if it can reach a majority of the catalog's voters. Otherwise an
 isolated node would report all other nodes as dead and direct clients to itself, although it cannot

@@ -21,8 +21,8 @@ from kvorum_server.transport.rejections import Limit, Rejections
 
 ZONE = Config().dns_zone
 FORMER_ZONE = "kvorum.test"
-"""The default zone up to release 0.2.0, which Unbound blocks. It is still served for old clients,
-unless another zone is configured.
+"""The default zone up to release 0.2.0, which the resolver Unbound blocks. It is still served for
+old clients, unless another zone is configured.
 """
 SILENCE_SECONDS_MAX = 5.0
 LENGTH_BYTES = 2
@@ -83,7 +83,6 @@ class NameServer:
 
     @property
     def is_full(self) -> bool:
-        """Whether the TCP connection limit has been reached."""
         return len(self.connections) >= self._connections_max
 
     def answer_datagram(self, query: bytes, source: str) -> bytes | None:
@@ -199,7 +198,7 @@ class TcpConnection(asyncio.Protocol):
         self.close()
 
     def close(self) -> None:
-        """Close the connection. Idempotent."""
+        """Close the connection, and discard unsent responses. Idempotent."""
         self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:

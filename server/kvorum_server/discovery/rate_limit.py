@@ -14,7 +14,9 @@ from ipaddress import IPv6Address
 
 @dataclass(slots=True)
 class Counts:
-    """The numbers of DNS queries since startup that were answered, rate-limited or malformed."""
+    """The numbers of DNS queries since startup that were answered, rate-limited or malformed. A
+    redirect to TCP counts as both answered and rate-limited.
+    """
 
     answered: int = 0
     limited: int = 0
@@ -26,6 +28,7 @@ class RateDecision(enum.Enum):
 
     ANSWER = enum.auto()
     POINT_TO_TCP = enum.auto()
+    """Send an empty, truncated response, which makes the client retry over TCP."""
     DROP = enum.auto()
 
 

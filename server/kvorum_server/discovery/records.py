@@ -15,7 +15,7 @@ its SRV record has that host name as its target. A node whose name is not a vali
 name in the zone and no SRV record. A node with a link-local (``fe80::1%eth0``) or invalid address
 has no records.
 
-The creator of the :class:`ZoneView` decides which nodes are healthy.
+``members.py`` decides which nodes are healthy.
 """
 
 import ipaddress
@@ -45,6 +45,7 @@ class KnownNode:
     host: str
     port: int
     weight: int = 1
+    """The weight of the node's SRV record."""
     is_healthy: bool = True
 
 

@@ -31,7 +31,9 @@ class DiscoveryIncomplete(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The result of DNS discovery: the initial nodes of a new cluster, or the members to join."""
+    """The result of DNS discovery: the initial nodes of a new cluster, or the addresses of the
+    members through which to join an existing one.
+    """
 
     initial_cluster: InitialCluster | None = None
     members: tuple[str, ...] = ()
@@ -78,7 +80,7 @@ async def _search(config: Config, log: OperatorLog, dialler: NodeDialler) -> Fou
 
 
 async def search(config: Config, dialler: NodeDialler) -> Found | None:
-    """Look in DNS once for a cluster to join or create. Return None if neither is possible yet."""
+    """Query DNS once for a cluster to join or create. Return None if neither is possible yet."""
     try:
         return await _discover(config, dialler)
     except DiscoveryIncomplete:
