@@ -1,1 +1,3 @@
-"""The services for clients: request and watch streams, logins, backups and load shedding."""
+"""The services for clients and operators: request and watch streams with load shedding, logins,
+relays, cluster administration, backups, and gRPC health checks and reflection.
+"""

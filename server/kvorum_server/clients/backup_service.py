@@ -11,8 +11,8 @@ only after the previous chunk has been sent, so a slow client delays only its ow
 that stops reading is disconnected after ``UNREAD_SECONDS_MAX``, so that the old rows can be
 freed. At most ``backup_streams_max`` backups run concurrently.
 
-The client passes a revision from a linearizable read, and the node waits until it has applied that
-revision. A follower can therefore serve a backup that is not stale. If the node rejects the
+The client can pass a revision from a linearizable read, and the node waits until it has applied
+that revision. A follower can therefore serve a backup that is not stale. If the node rejects the
 request, the first chunk contains the error.
 """
 
@@ -73,7 +73,7 @@ class BackupService:
         self._streams = 0
 
     async def serve(self, request: bytes, context: ServicerContext) -> None:
-        """Handle ``Cluster.Backup``: stream the backup of one group to the client."""
+        """Stream the backup of one partition, or record the client's confirmation of one."""
         try:
             parsed = BackupRequest.FromString(request)
         except DecodeError as error:
@@ -167,7 +167,8 @@ class BackupService:
                     message=f"this node holds no data of group {parsed.group} to back up; ask "
                     "another node",
                 )
-            # A large delete runs in several steps, and the state between them must not be read.
+            # A large delete (a sweep) runs in several steps, and the state between them must not be
+            # read.
             if view.saved.revision >= parsed.revision_min and not view.is_sweeping:
                 return header, view
             view.close()

@@ -5,8 +5,9 @@ A node identifies a client by the id of its stream. Request streams (``request_s
 watch streams (``watch_streams.py``) therefore get their ids from the same counter.
 
 A stream starts with the client's handshake message, called the *hello*. The node validates that
-message and replies with its own hello, which lists the cluster's members and partitions. The node
-sends a new hello whenever that information changes.
+message and replies with its own hello, which lists the cluster's members and partitions. When that
+information changes, a request stream gets a new hello immediately, and a watch stream with its next
+frame.
 """
 
 from collections import Counter, deque
@@ -25,7 +26,9 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 WIRE_VERSION = 1
 CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
+"""The hard limit on a frame from a client."""
 FRAME_BYTES_MAX = 1024 * 1024
+"""The target size of a frame to a client."""
 FRAME_LIST_MAX = 1 << 14
 """The maximum length of a list in a frame: of its batches, of the requests in one batch, or of its
 watches.
@@ -36,8 +39,8 @@ a new frame at 1 MiB.
 """
 
 CONGESTION_DIVISOR = 4
-"""A client is congested when its *outbox*, the queue of unsent replies, exceeds its limit divided
-by this number.
+"""A client's queries and watches are paused when its *outbox*, the queue of unsent replies, exceeds
+``client_outbox_bytes_max`` divided by this number.
 """
 
 CALLERS_KEPT = 1000
@@ -224,7 +227,9 @@ class ClientStream(QueuedStream[Item]):
         self.number = streams.open(caller)
         self._caller = caller
         self.identity: Identity | None = None
-        """The user at the time of the hello, or None if auth was disabled."""
+        """The user at the time of the hello. None if auth was disabled then, or if the client must
+        reconnect and log in again.
+        """
         self.auth_error: Error | None = None
         """The error with which the stream ended because its credentials became invalid."""
         self.bytes_max = streams.config.client_outbox_bytes_max
@@ -271,7 +276,7 @@ class ClientStream(QueuedStream[Item]):
         self.close()
 
     def greet(self, frame: ClientFrame | WatchFrame) -> None:
-        """Accept the hello in `frame`. Raise BadFrame or TooManyStreams."""
+        """Accept the hello in `frame`, or raise BadFrame or TooManyStreams."""
         self._streams.check_hello(frame)
         found = self._streams.access.identify(self._caller.names.user, self._caller.token)
         self._streams.greet(self.number, None if isinstance(found, Error) else found)
@@ -310,17 +315,14 @@ class ClientStream(QueuedStream[Item]):
             self._streams.post(BackpressureOff(self.number))
 
     def end(self) -> None:
-        """Unregister the stream."""
         self._streams.close(self.number)
 
 
 def check_size(data: bytes) -> None:
-    """Raise BadFrame if a frame exceeds the size limit."""
     if len(data) > CLIENT_MESSAGE_BYTES_MAX:
         raise BadFrame(f"the frame has {len(data)} bytes; the limit is {CLIENT_MESSAGE_BYTES_MAX}")
 
 
 def check_length(length: int, noun: str, limit: int = FRAME_LIST_MAX) -> None:
-    """Raise BadFrame if `length` exceeds `limit`."""
     if length > limit:
         raise BadFrame(f"the frame has {length} {noun}; the limit is {limit}")

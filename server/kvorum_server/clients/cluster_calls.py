@@ -47,7 +47,7 @@ class ClusterCalls:
         return self._status(status_request).SerializeToString()
 
     async def transfer(self, request: bytes, context: ServicerContext) -> bytes:
-        """Start a leader transfer, and return the current leader without waiting for it."""
+        """Start a leader transfer, and immediately return the current leader."""
         try:
             message = TransferRequest.FromString(request)
         except DecodeError as error:
@@ -70,7 +70,9 @@ class ClusterCalls:
         return TransferResponse(leader=leader).SerializeToString()
 
     async def compare(self, request: bytes, context: ServicerContext) -> bytes:
-        """Start a state check in each group that this node leads, and return those groups."""
+        """Start comparing the replicas' states in each group that this node leads, and return those
+        groups.
+        """
         try:
             CompareRequest.FromString(request)
         except DecodeError as error:

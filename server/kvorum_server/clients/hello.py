@@ -30,7 +30,9 @@ class HelloCache:
         self.refresh()
 
     def refresh(self) -> bool:
-        """Update ``hello``. Return whether the catalog or the leader of any group has changed."""
+        """Update ``hello``. Return whether the catalog has applied an entry, or any leader has
+        changed, since the last call.
+        """
         manager = self._manager
         bootstrap = manager.bootstrap
         if bootstrap is None:

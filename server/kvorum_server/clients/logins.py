@@ -1,5 +1,8 @@
 """Auth.Login: exchanges a password for a token, once per client rather than per connection.
 
+This module also serves Auth.WhoAmI. The *accounts* are this node's copy of the users and roles.
+They are *confirmed* if they are provably recent (see ``multigroup/access.py``).
+
 A password check takes about 0.1 s of CPU time, so checks run one at a time in a thread and their
 results are cached. A thousand processes that log in as the same user cost one check. Failed
 attempts are rate-limited (``auth/attempts.py``).
@@ -33,7 +36,9 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
 UNCONFIRMED_TOKEN_SECONDS = 60
-"""The lifetime that a node without a leader reports, so that the client replaces the token soon."""
+"""The token lifetime that a node with unconfirmed accounts reports, so that the client replaces the
+token soon.
+"""
 CLOCK_WAIT_SECONDS = 0.5
 """How long a login waits for a node that was isolated to learn the catalog's log time."""
 POLL_SECONDS = 0.05
@@ -84,7 +89,6 @@ class Logins:
 
     @property
     def token_seconds(self) -> int:
-        """The lifetime of a token."""
         return self._access.config.token_lifetime_ms // 1000
 
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
@@ -120,7 +124,8 @@ class Logins:
             user = parsed.login.user or caller.names.user
             self._audit(user, caller, "refused", str(rejection), action="whoami")
             await context.abort(rejection.status, str(rejection))
-        # Only the rescue user has the method "token", and it is not in the user table.
+        # Only the built-in rescue user (see `auth/tokens.py`) has the method "token", and it is not
+        # in the user table.
         roles = [RESCUE_ROLE] if method == "token" else self._access.roles_of(name)
         response = WhoAmIResponse(auth_enabled=enabled, user=name, method=method, roles=roles)
         return response.SerializeToString()
@@ -198,7 +203,9 @@ class Logins:
         return self._access.issue(identity, self.token_seconds, is_renewable=is_renewable)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """Return `caller` with a new token if auth is enabled. Raise LoginRejected."""
+        """Return `caller` with a new token if auth is enabled. Raise LoginRejected if the login
+        fails.
+        """
         if not self._access.is_enforced:
             return caller
         return dataclasses.replace(
@@ -206,7 +213,7 @@ class Logins:
         )
 
     async def check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
-        """Verify and audit a login, and return the user's identity. Raise LoginRejected."""
+        """Verify and audit a login, and return the user's identity or raise LoginRejected."""
         try:
             identity = await self._check(name, password, caller)
         except LoginRejected as rejection:
@@ -257,7 +264,8 @@ class Logins:
         is_correct = await self._matches(name, user, password, host)
         if not is_correct:
             # The password may have been set so recently that this node does not know it yet.
-            # Clients do not retry after a wrong password, so wait for current accounts first.
+            # Clients do not retry after a wrong password, so wait for current accounts first. With
+            # a quorum, that takes at most `fresh_ms`; the factor adds a margin.
             seconds = 1.5 * access.fresh_ms / 1000 if access.has_leader else 0
             if not await self._confirm(arrived_at, seconds):
                 raise _unconfirmed()

@@ -1,4 +1,5 @@
-"""Passes ``Cluster.Reclaim``, ``Defragment`` and physical compactions to ``multigroup/reclaim.py``.
+"""Passes requests to free disk space to ``multigroup/reclaim.py``. They come from
+``Cluster.Reclaim``, and from etcd's ``Defragment`` and ``Compact`` with the flag ``physical``.
 
 The work belongs to the node, so it continues if the client disconnects.
 """

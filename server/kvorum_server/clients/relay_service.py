@@ -113,7 +113,9 @@ class RelayService:
     async def _forward(
         self, context: ServicerContext, address: str, names: list[str], call: RelayedCall
     ) -> None:
-        """Copy frames between the client and one of the members `names`, until either ends."""
+        """Copy frames between the client and the node at `address`, until either ends its stream.
+        If that node has a certificate, it must be for one of the members `names`.
+        """
         transport = self._clients.config.peer_transport
         member = await self._dialler.open(address, PEER_RELAY, transport=transport)
         copies: list[asyncio.Task[None]] = []

@@ -1,8 +1,9 @@
 """Serves the streams on which clients send requests. This module does no I/O itself.
 
-Requests arrive in batches, called *frames*. To save CPU time, they are also passed in batches to
-the ReplicaManager, which executes them. All queued replies are sent together. Their results are
-already encoded and are not decoded here (``EncodedReplies`` has the wire format of ``Replies``).
+A frame contains batches of commands (*proposals*) and of queries (*inquiries*). To save CPU time,
+each batch is passed as a whole to the ReplicaManager, which executes it. All queued replies are
+sent together. Their results are already encoded and are not decoded here (``EncodedReplies`` has
+the wire format of ``Replies``).
 
 An overloaded node rejects requests with BUSY before it executes them. Lease renewals are accepted
 up to twice the limit on requests in flight.
@@ -53,7 +54,9 @@ class RequestStream(ClientStream[Reply]):
         """The number of requests received."""
 
     def receive(self, data: bytes) -> None:
-        """Submit the requests in the frame `data`. Raise BadFrame if it is invalid."""
+        """Submit the requests in the frame `data`. Raise BadFrame if it is invalid, or
+        TooManyStreams if it is the first frame and a connection limit is reached.
+        """
         check_size(data)
         try:
             frame = ClientFrame.FromString(data)
@@ -147,12 +150,13 @@ class RequestStreams:
         )
         self._has_many_replies = False
         self.engine_is_behind = False
-        """Whether rows accumulate faster than they are flushed. If so, writes are rejected."""
+        """Whether rows accumulate faster than they are flushed. If so, all commands except lease
+        renewals are rejected.
+        """
         self.answered = 0
-        """The number of requests answered since startup."""
+        """The number of admitted requests that were answered since startup."""
 
     def open(self, caller: RemoteCaller) -> RequestStream:
-        """Create and register a stream of `caller`."""
         stream = RequestStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
@@ -214,8 +218,9 @@ class RequestStreams:
             stream.revalidate()
 
     def refresh_overload(self, *, engine_is_behind: bool, watch_bytes: int = 0) -> None:
-        """Recompute whether the engine is behind or unsent replies, including `watch_bytes`, use
-        too much memory. This is expensive, so call it once per tick.
+        """Record `engine_is_behind`, and recompute whether unsent replies use too much memory.
+        `watch_bytes` is the size of the unsent watch events. This is expensive, so call it once per
+        tick.
         """
         self.engine_is_behind = engine_is_behind
         waiting = sum(stream.waiting_bytes for stream in self._open.values())
@@ -237,7 +242,9 @@ class RequestStreams:
         mean_bytes: int,
     ) -> None:
         """Pass a client's batches to the node, or reply BUSY. Raise BadFrame if a command batch has
-        no ids, or a query batch lacks exactly one id per query.
+        no ids, or a query batch does not have exactly one id per query.
+
+        `mean_bytes` is the average size of a request in the frame.
         """
         number = stream.number
         identity = stream.identity

@@ -45,7 +45,7 @@ class WatchStream(ClientStream[Watched]):
         """The highest watch id that the client has used."""
 
     def receive(self, data: bytes) -> None:
-        """Post the watch requests in the frame `data`. Raise BadFrame or TooManyStreams."""
+        """Post the watch requests in the frame `data`, or raise BadFrame or TooManyStreams."""
         check_size(data)
         try:
             frame = WatchFrame.FromString(data)
@@ -101,7 +101,6 @@ class WatchStreams:
         """Rechecks the credentials of the clients inside this process, such as the gateway."""
 
     def open(self, caller: RemoteCaller) -> WatchStream:
-        """Create and register a stream that carries one client's watches."""
         stream = WatchStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
@@ -137,7 +136,6 @@ class WatchStreams:
         self._streams.close(number)
 
     def waiting_bytes(self) -> int:
-        """Return the size of the events that are queued in all streams."""
         return sum(stream.waiting_bytes for stream in self._open.values())
 
     def revalidate(self) -> None:
@@ -147,7 +145,6 @@ class WatchStreams:
         self.revalidate_subscribers()
 
     def forget(self, number: int) -> None:
-        """Unregister the closed stream `number`."""
         del self._open[number]
 
     def deliver(self, watched: Watched) -> None:
