@@ -150,7 +150,9 @@ def requirement_of(method: str) -> Capability | NoLogin | Unlisted | None:
 
 
 class CallGuard:
-    """Authenticates and authorizes callers, and records denials in the audit log."""
+    """Authenticates and authorizes callers, and audits denials and the calls that need the
+    capability ``members`` or ``backup``.
+    """
 
     def __init__(self, access: Access, write_audit: AuditWriter) -> None:
         self._access = access
@@ -220,8 +222,9 @@ class CallGuard:
     ) -> Error | None:
         """Return the error to reply with, or None if `caller` may call `method`.
 
-        A recheck of an admitted call is audited only if it fails, and ignores the expiry of a
-        renewable token.
+        `is_recheck` means that the call was admitted earlier. A recheck is audited only if it
+        fails, and ignores the expiry of a renewable token, which is the kind that etcd's clients
+        get.
         """
         required = requirement_of(method)
         if isinstance(required, Unlisted):

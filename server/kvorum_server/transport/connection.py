@@ -17,7 +17,9 @@ from kvorum_server.transport.unauthenticated import (
 )
 
 HANDSHAKE_SECONDS = 5.0
-"""Timeout for the TLS handshake, and for the first frame of a stream."""
+"""Timeout for the first bytes, for the TLS handshake, and for the first frame of a stream. A large
+frame gets additional time.
+"""
 FIRST_REQUEST_SECONDS = 20.0
 """Timeout for the first HTTP/1.1 request."""
 
@@ -66,7 +68,6 @@ class Connection:
         _drop(self._unauthenticated.start_tls(self._entry))
 
     def start_http1(self) -> None:
-        """Record that the connection uses HTTP/1.1."""
         _drop(self._unauthenticated.start_http1(self._entry))
 
     def reached(self, transport: asyncio.Transport) -> None:
@@ -172,7 +173,6 @@ class TrackedProtocol(asyncio.Protocol):
             self._protocol.data_received(first)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Notify ``connection``, and then the wrapped protocol."""
         self.connection.ended()
         if self._has_started:
             self._protocol.connection_lost(error)

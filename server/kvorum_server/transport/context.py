@@ -25,7 +25,7 @@ class Transport(Protocol):
 
 
 class ServicerContext(Transport, Protocol):
-    """A handler's interface to its call: a ``TaskCall`` (gRPC) or a ``FramedCall``."""
+    """A handler's interface to its call, such as a ``TaskCall`` (gRPC) or a ``FramedCall``."""
 
     @property
     def caller(self) -> RemoteCaller:

@@ -4,7 +4,8 @@ Producers never wait for a write. When the transport has accepted the previous f
 writes all queued items, so frames get larger under load instead of more numerous. Producers must
 bound the queue.
 
-Nodes drive streams with asyncio tasks (``stream_tasks.py``); the simulator uses virtual time.
+The *driver* connects a stream to its transport. Nodes use asyncio tasks (``stream_tasks.py``); the
+simulator uses virtual time.
 """
 
 from abc import ABC, abstractmethod

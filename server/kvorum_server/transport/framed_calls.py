@@ -181,5 +181,6 @@ def _unacknowledged_ms_max(method: str) -> int:
 def _is_complete(frame: bytes) -> bool:
     if len(frame) < HEAD.size:
         return False
+    # The header is the frame's length, in which the bit END marks the end of the stream.
     size: int = HEAD.unpack_from(frame)[0] & ~END
     return len(frame) >= HEAD.size + size

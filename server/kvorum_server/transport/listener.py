@@ -50,7 +50,7 @@ HTTP_BAD_REQUEST = (
 
 
 class PortInUse(StorageError):
-    """Another process listens on this node's address."""
+    """The node cannot listen on an address, usually because another process does."""
 
 
 class End(Protocol):
@@ -248,13 +248,11 @@ class Listener:
     # --- Routing ---
 
     def has(self, method: str) -> bool:
-        """Return whether the frame protocol has a handler for `method`."""
         return method in self._frames.handlers
 
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """Pass `connection` to the server of the frame protocol."""
         self._follow(self._frames.serve(connection, transport, opening, rest), connection)
 
     def serve_http(
@@ -276,7 +274,6 @@ class Listener:
     def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """Pass `connection` to the HTTP/2 server."""
         self._follow(self._http2.serve(connection, transport, first), connection)
 
     def _follow(self, end: End, connection: Connection) -> None:

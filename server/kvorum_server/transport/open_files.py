@@ -17,6 +17,7 @@ PROBE_PORT_FILES_MAX = 512
 STREAMS_DEFAULT_MAX = 32_768
 """Bounds the memory of client streams where the limit on open files is very high."""
 LIMIT_ADVISED = 4096
+"""The lowest limit on open files that a warning recommends."""
 FALLBACK_LIMIT = 10_240
 """The soft limit to set if the hard limit cannot be used, as on macOS, where it is unlimited."""
 
@@ -64,6 +65,7 @@ class FileBudget:
         # A higher limit has a larger reserve, because a node forwards the gRPC and HTTP requests of
         # each user over separate connections.
         available = max(limit - max(FILES_RESERVED, limit // 4), limit // 2)
+        # Each of the two optional ports gets at most an eighth, so that most remain for clients.
         share = available // 8
         probes = min(share, PROBE_PORT_FILES_MAX) if config.http_listen else 0
         dns = min(share, config.dns_connections_max) if config.dns_listen else 0

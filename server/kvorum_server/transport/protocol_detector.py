@@ -1,7 +1,8 @@
 """Detects the protocol of a new connection from its first bytes.
 
 The frame protocol (``kvorum_proto/wire/stream.py``) starts with ``kvorum/1`` and a method name.
-Browsers, probes and Prometheus start with an HTTP/1.1 method. Anything else is treated as HTTP/2.
+HTTP/1.1 starts with a method such as ``GET``. A TLS handshake is rejected here, because the
+listener has already handled it if TLS is enabled. Anything else is treated as HTTP/2.
 """
 
 import asyncio
@@ -31,6 +32,7 @@ class Opening:
 
     method: str
     token: str = ""
+    """The client's login token, or empty."""
 
     @classmethod
     def parse(cls, line: bytes) -> "Opening":
@@ -159,11 +161,11 @@ class ProtocolDetector(asyncio.Protocol):
             self.lost.set_result(None)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Stop tracking the connection, because it closed before its protocol was detected."""
+        """Stop tracking the connection, because it closed before a server took over."""
         self._connection.ended()
         self._detach()
 
     async def close(self) -> None:
-        """Abort this connection, whose protocol is not yet known, and wait until it is closed."""
+        """Abort the connection, and wait until it is closed."""
         self._transport.abort()
         await asyncio.shield(self.lost)

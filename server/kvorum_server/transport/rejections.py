@@ -14,6 +14,7 @@ class Limit(enum.Enum):
 
     OPEN_FILES = "raise the hard limit on open files (LimitNOFILE or 'ulimit -Hn'), and restart"
     PENDING_CONNECTIONS = "find the hosts with unused connections, or raise client_connections_max"
+    """A limit on unauthenticated connections (see ``unauthenticated.py``)."""
     CLIENT_STREAMS = "close unused clients, or raise client_connections_max or user_connections_max"
     HTTP_CONNECTIONS = "find the HTTP clients that keep many requests open"
     DNS_CONNECTIONS = "raise dns_connections_max; a low limit on open files also reduces this limit"
@@ -28,7 +29,6 @@ class Rejections:
         self._logged_at: dict[Limit, float] = {}
 
     def add(self, limit: Limit) -> None:
-        """Count one connection that was rejected or closed because `limit` was reached."""
         self.counts[limit] += 1
 
     def log_new(self, log: OperatorLog, now: float) -> None:

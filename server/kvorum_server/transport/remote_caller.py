@@ -19,6 +19,7 @@ class RemoteCaller:
     names: Names = NO_NAMES
     """The names in the caller's certificate."""
     token: str = ""
+    """The unverified login token that the call presents, or empty."""
     requires_leader: bool = False
     """Whether the call has etcd's metadata ``hasleader``, and so must fail without a leader."""
     via: str = ""

@@ -4,7 +4,8 @@ Each stream has a reader task and a writer task. Waking a task costs one event l
 most transports bypass both tasks. They pass received messages to a callback, and write without
 ``await``. The tasks then only wait for a slow peer and handle the end of the stream.
 
-Outgoing gRPC connections do not support this shortcut. All their messages go through the tasks.
+Outgoing gRPC connections and calls that another node relays do not support this shortcut. All their
+messages go through the tasks.
 """
 
 import asyncio
@@ -25,9 +26,9 @@ Direct: TypeAlias = Stream | FramedCall | TaskCall
 class Wakeup:
     """Ensures that a stream's queued messages are written to its transport.
 
-    The stream notifies this object whenever a message is queued. If the transport's buffer has
-    space, this object writes the message itself, which is faster than waking a task. Otherwise it
-    wakes the stream's writer task, which waits for space.
+    The stream notifies this object whenever a message is queued. If there is a `transport` and its
+    buffer has space, this object writes the message itself, which is faster than waking a task.
+    Otherwise it wakes the stream's writer task, which waits for space.
     """
 
     __slots__ = ("_is_scheduled", "_loop", "_stream", "_transport", "_unwritten", "_waiting")

@@ -37,8 +37,10 @@ class TlsPolicy:
     """The node's TLS requirements for callers."""
 
     is_enabled: bool = False
+    """Whether this node has TLS. If not, the policy rejects nothing."""
     allows_plaintext: bool = True
     requires_certificate: bool = False
+    """Whether a caller that uses TLS must present a certificate, except for ``PROBES``."""
     plain_hosts: PlainHosts | None = None
     user_sans: tuple[SanPattern, ...] = ()
     """The patterns of the option ``tls_user_san``, which find the user name in a certificate."""

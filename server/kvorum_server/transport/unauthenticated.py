@@ -21,7 +21,7 @@ from kvorum_server.transport.rejections import Limit, Rejections
 UNAUTHENTICATED_MAX = 256
 """The number of file descriptors reserved for unauthenticated connections, unless that exceeds a
 quarter of the port's descriptors. The same number limits the unauthenticated HTTP/1.1 connections,
-because the HTTP server accepts only a few connections.
+because the HTTP server has its own, low limit on connections.
 """
 UNAUTHENTICATED_BYTES_MAX = 64 << 20
 """The limit on the buffered bytes of first requests."""
@@ -48,6 +48,7 @@ class UnauthenticatedConnection:
     buffered_bytes: int = 0
     """The bytes of the first request that are in memory."""
     overhead_bytes: int = PLAIN_OVERHEAD_BYTES
+    """The estimated memory of the connection apart from ``buffered_bytes``."""
     files: int = 1
     """The number of file descriptors, which is 0 once the connection is no longer counted."""
 

@@ -23,6 +23,7 @@ AUTHORITY_FIELD: Final = 0x41
 LEADING_FIELDS: Final = 6
 """A header block starts with up to two table size updates and four pseudo-headers."""
 PLAIN_PREFIXES: Final = (b"#initially=", b"http://", b"https://")
+# The same prefixes in HPACK's Huffman code. Each entry has only the first bytes of the encoding.
 HUFFMAN_PREFIXES: Final = (
     b"\xff\xa3\x54\x64\x98\x74\x51\xea",
     b"\x9d\x29\xae\xe3\x0c",

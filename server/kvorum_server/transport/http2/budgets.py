@@ -14,7 +14,9 @@ SLOW_REQUEST_SECONDS: Final = 2.0
 """A request that holds memory for this long is evicted first when memory is short."""
 
 INFLATED_BYTES_PER_TICK: Final = 2 * MESSAGE_BYTES_MAX
-"""Decompression blocks the event loop, and a small request can expand a thousandfold."""
+"""The decompressed bytes that all requests may produce per tick. Decompression blocks the event
+loop, and a small request can expand a thousandfold.
+"""
 FREE_INFLATION_FACTOR: Final = 16
 """A request with at most this compression ratio is exempt from INFLATED_BYTES_PER_TICK."""
 FREE_INFLATED_BYTES: Final = 64 << 10
@@ -79,7 +81,7 @@ class RequestBudget:
         return message
 
     def tick(self) -> None:
-        """Renew the allowance for decompression."""
+        """Renew the allowance for decompression. Called every ``connection.TICK_SECONDS``."""
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
 
@@ -93,6 +95,7 @@ class ReplyBudget:
 
     `bytes_max` is the node's memory for unsent replies in all protocols. ``limit`` is at most half
     of `bytes_max`, and shrinks to as little as an eighth when other protocols use that memory.
+    `connection_bytes_max` caps one connection's share of ``limit``.
     """
 
     def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:
@@ -110,7 +113,6 @@ class ReplyBudget:
 
     @property
     def is_full(self) -> bool:
-        """Whether the unsent bytes have reached ``limit``."""
         return self.unsent_bytes >= self.limit
 
     @property

@@ -123,6 +123,7 @@ class Call:
         self._buffer: bytearray | None = None
         self._held_bytes = 0
         """The memory that :meth:`account` has last reported."""
+        # Bytes received during a pause, for which the flow control window is not yet replenished.
         self._unacknowledged_bytes = 0
         self._is_paused = False
         self._has_sent_headers = False

@@ -48,7 +48,7 @@ PENALTY_TICKS: Final = 240
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
 SILENCE_TICKS_MAX: Final = 120
-"""Ticks without any sign of life after which the connection is closed."""
+"""Ticks without received data or a drained write buffer, after which the connection is closed."""
 INCOMPLETE_SECONDS_MAX: Final = 20.0
 """How long a client may pause in the middle of a request."""
 

@@ -41,7 +41,10 @@ TIMEOUT_DIGITS_MAX: Final = 18
 
 
 class BadRequest(Exception):
-    """A request violates the gRPC protocol or a limit, so its call ends with ``status``."""
+    """A request violates the gRPC protocol or a limit, so its call ends with ``status``.
+
+    `code` is the name of kvorum's error code, which is sent in the trailing metadata.
+    """
 
     def __init__(self, status: Status, message: str, code: str = "MALFORMED") -> None:
         super().__init__(message)
@@ -131,7 +134,6 @@ class Inflater:
         self.members = 1
 
     def feed(self, data: bytes) -> None:
-        """Append compressed `data` to the input."""
         self._input += data
 
     def read(self, bytes_max: int) -> bytes:

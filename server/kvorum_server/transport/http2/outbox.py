@@ -44,7 +44,9 @@ class Outbox:
         self._blocked: dict[int, int] = {}
         """Likewise, for the streams that wait for a larger flow control window."""
         self._unread_checks: dict[int, int] = {}
-        """For each stream, how many :meth:`find_stalled` checks in a row found it blocked."""
+        """For each stream, how many :meth:`find_stalled` checks in a row found it *blocked*: with
+        unsent data and a closed flow control window.
+        """
         self._stalled: dict[int, int] = {}
         """The unsent bytes of each stream that two consecutive checks found blocked."""
         self._stalled_bytes = 0

@@ -25,6 +25,7 @@ PACKAGE: Final = "kvorum.v1."
 CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
+"""The number of decisions that one connection caches. A full cache is cleared."""
 CREDENTIALS_BYTES_MAX: Final = 1024
 """Longer credentials are truncated before they are cached. No valid token is that long."""
 CALL_OVERHEAD_BYTES: Final = 16 << 10
@@ -42,15 +43,19 @@ class Method:
 
     bind: Callable[[RemoteCaller], OpenCall]
     kind: int = UNARY
+    """How the request is delivered (see the constants in ``call.py``)."""
     explain: Callable[[Error, RemoteCaller], tuple[Status, str]] | None = None
     open_invalid_token: Callable[[RemoteCaller, Call], CallHandler] | None = None
     """Creates the handler that rejects a call with an invalid token, if a status is not enough."""
     counts: CallCounts | None = None
+    """The metrics of this method, or None if its calls are not counted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Authorization:
-    """A cached decision that a client may call a method. ``open_call`` creates each handler."""
+    """A cached decision that a client may call a method. ``open_call`` creates each handler. The
+    other fields are copied to each ``Call``, which describes them.
+    """
 
     open_call: OpenCall
     kind: int
@@ -114,7 +119,6 @@ class Router:
             self.clear_cache()
 
     def clear_cache(self) -> None:
-        """Discard the cached authorizations."""
         self._authorizations.clear()
 
     def route(self, call: Call, fields: HeaderFields) -> None:

@@ -32,8 +32,8 @@ class Http2Server:
     `methods` maps paths such as ``/kvorum.v1.Store/Get`` to gRPC methods. The callback `http`
     creates the asyncio protocol that serves all other requests.
 
-    The callback `authorize` checks whether a client may call a method. Its results are cached until
-    the callback `accounts_version` returns a different value.
+    The callback `authorize` checks whether a client may call a method. ``Router`` caches most
+    successful checks until the callback `accounts_version` returns a different value.
     """
 
     def __init__(
@@ -123,8 +123,8 @@ class Http2Server:
 
 
 class Http2Protocol(asyncio.Protocol):
-    """The asyncio protocol of one HTTP/2 connection. All output from one event loop iteration is
-    sent in a single write.
+    """The asyncio protocol of one HTTP/2 connection. It combines the output of many calls into few
+    writes.
     """
 
     def __init__(

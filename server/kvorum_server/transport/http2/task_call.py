@@ -203,11 +203,11 @@ class TaskCall:
         self._continue_reading()
 
     def writable(self) -> None:
-        """Wake the task that serves this call, if it is waiting to send a response message."""
+        """Resume :meth:`wait_for_capacity`."""
         _wake(self._writer)
 
     def cancelled(self) -> None:
-        """Cancel the task that serves this call, if that task has started."""
+        """Cancel the coroutine that serves this call, if it has started."""
         task, self._task = self._task, None  # the task's traceback would refer back to this call
         if task is not None:
             task.cancel()
