@@ -23,7 +23,8 @@ class Grant:
 
     Attributes:
         key: The key, or the first key of the range.
-        range_end: Empty for a single key. One zero byte means the end of the key space.
+        range_end: The end of the range (exclusive), or empty for a single key. One zero byte means
+            the end of the key space.
         read: Whether reading is allowed.
         write: Whether writing is allowed.
     """

@@ -75,7 +75,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A put or delete reported by a watch or by `AsyncClient.history`.
+    """A put or a delete of one key.
 
     Returned by watches and by `AsyncClient.history`; users do not construct it.
 
@@ -88,8 +88,9 @@ class Event:
         create_revision: The revision that created the key; 0 for a delete.
         version: The key's version after the change; 0 for a delete.
         lease: The id of the key's lease; 0 if it has none or was deleted.
-        time: The leader's time of the change. None if it is unknown, and always in a watch.
-        user: The name of the user who made the change; empty if anonymous or unknown.
+        time: The time of the change on the leader's clock; None in a watch, or if it is unknown.
+        user: The name of the user who made the change; empty in a watch, or if the user is
+            anonymous or unknown.
         expired: Whether the key was deleted because its lease expired. False in a watch.
     """
 
@@ -238,7 +239,7 @@ OperationResult: TypeAlias = Union[
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """The result of `AsyncClient.txn`, an atomic if/then/else request like etcd's Txn.
+    """The result of a txn, an atomic if/then/else request like etcd's Txn.
 
     Returned by `AsyncClient.txn`; users do not construct it.
 

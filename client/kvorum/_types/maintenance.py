@@ -33,7 +33,8 @@ class ReclaimedSpace:
     Attributes:
         name: The node's name.
         address: The node's address, as `host:port`.
-        bytes_before: The size of the node's data and log before; 0 if the node was unreachable.
+        bytes_before: The size of the node's data and log at the start; 0 if the node was
+            unreachable.
         bytes_after: Their size afterwards; 0 if the node was unreachable.
         bytes_held: The part of `bytes_after` that is freed when running backups, snapshots and
             scans end.

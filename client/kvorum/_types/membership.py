@@ -8,6 +8,10 @@ class Member:
     """A node that is a member of the cluster.
 
     Returned by `AsyncClient.members`; users do not construct it.
+
+    Attributes:
+        identity: The random number that identifies the node's data directory.
+        supported_level: The highest feature level that the node's release supports.
     """
 
     identity: int
@@ -19,7 +23,7 @@ class Member:
     leaving: bool = False
     """The member's removal or replacement has started, but has not finished."""
     draining: bool = False
-    """The member's partitions are moved to other nodes, but it remains a member."""
+    """The member should hold no partitions; see `AsyncClient.drain_member`."""
     zone: str = ""
     """The member's failure domain."""
     weight: int = 1
@@ -33,6 +37,7 @@ class ExpectedMember:
     Part of `Membership`; users do not construct it.
 
     Attributes:
+        learner: Whether it will have no vote until it is promoted.
         replaces: The name of the member that it replaces; empty if there is none.
     """
 
@@ -103,7 +108,8 @@ class Partition:
         token_first: The lowest token in the partition. A token is the 64-bit hash of a key, or of
             the key's `{tag}` if it has one.
         token_last: The highest token in the partition.
-        leader: The leader's address; empty if it is unknown.
+        leader: The leader's address, which may be outdated. If it is unknown, the client's methods
+            return the address of a node to try, and `NodeStatus` has an empty string.
         replicas: The addresses of the nodes that hold the partition.
     """
 

@@ -14,12 +14,14 @@ class ArchiveStatus:
     Part of `NodeStatus`; users do not construct it.
 
     Attributes:
-        location: The absolute path or the URL. Empty below feature level 8, or if the command is of
-            release 0.5. In both cases, neither damage nor gaps are reported.
+        location: The absolute path or the URL. Empty below feature level 8, or if release 0.5
+            writes the archive. In both cases, neither damage nor gaps are reported.
         lag_seconds: The age of the newest saved state.
-        interval_seconds: The command's `--interval`.
-        damage: The last missing or corrupt object that the command found within the retention.
-        gap_start: The Unix time at which the last gap within the retention starts; 0 without a gap.
+        interval_seconds: The `--interval` of `kvorum backup follow`.
+        damage: The last missing or corrupt object that was found within the archive's retention
+            period; empty if there is none.
+        gap_start: The Unix time at which the last gap within the retention period starts; 0 without
+            a gap. A gap is a period that the archive cannot restore.
         gap_end: The Unix time at which that gap ends.
     """
 
@@ -40,9 +42,11 @@ class LimitUsage:
     Attributes:
         name: The server option, or `"connections"` for a node's share of its file descriptors.
         limit: The value, in the unit of the option.
-        used: The use, or None if it is unknown or the limit is not a shared capacity.
+        used: The amount in use. None if it is unknown, or if the limit is not a capacity that
+            clients share, as with a timeout or a page size.
         node: The name of the reporting node.
-        group: The partition, 0 if the node leads none, or None for a limit of the node.
+        group: For a cluster limit, the partition that this report describes, or 0 if the node leads
+            none. None for a limit of the node itself.
     """
 
     name: str
@@ -77,6 +81,22 @@ class GroupStatus:
     """The state of one replica of one group, as reported by its node.
 
     Part of `NodeStatus`; users do not construct it.
+
+    Attributes:
+        group: The number of the group; 0 is the catalog.
+        replica: The id of the replica within its group.
+        role: `"leader"`, `"follower"`, `"candidate"` or `"learner"`.
+        leader: The name of the leader's node; empty if this replica has no contact with a leader.
+        commit: The highest log index that this replica knows to be committed.
+        applied: The index of the last applied log entry.
+        log_first: The index of the first entry that is still in the log.
+        log_last: The index of the last entry in the log.
+        checkpoint: The log index up to which the replica's state is saved on disk, so that the log
+            can be truncated.
+        compacted_revision: The revision below which the history has been discarded.
+        log_time_ms: The log time: the group's own clock, by which leases and sessions expire. It is
+            not a Unix time.
+        sessions: The number of client sessions, with which the group detects retried writes.
     """
 
     group: int
@@ -107,12 +127,13 @@ class GroupStatus:
     differs: bool = False
     """Whether the latest consistency check found replicas of this group whose data differs."""
     compared_index: int = 0
-    """The latest log index at which a consistency check found identical data on a quorum of the
-    replicas, or 0 if there is none. Only leaders report it.
+    """The latest log index at which a consistency check found identical data on a majority of the
+    voters, or 0 if there is none. A replica updates it only while it leads.
     """
     compared_log_time_ms: int = 0
+    """The value of `log_time_ms` at `compared_index`."""
     waiting: str = ""
-    """What a membership change is waiting for; empty if none is in progress. Leaders only."""
+    """What a membership change is waiting for; empty if no change is blocked. Leaders only."""
     replicas: tuple[ReplicaStatus, ...] = ()
     """The members of the group, according to this replica."""
     write_quorum: int = 0
@@ -120,7 +141,7 @@ class GroupStatus:
     election_quorum: int = 0
     """The number of votes that elect a leader."""
     transactions: int = 0
-    """The number of undecided transactions that hold locks in this group."""
+    """The number of transactions that hold locks in this group."""
     backup_at: float = 0.0
     """The Unix time of the group's last backup; 0 if there was none. Below feature level 5, a node
     knows only the backups that it served.
@@ -130,20 +151,34 @@ class GroupStatus:
     history_since: float = 0.0
     """The Unix time of the oldest readable revision; 0 if unknown."""
     history_bytes: int = 0
-    """The uncompressed size of the history. This and the next fields are 0 before release 0.6."""
+    """The uncompressed size of the history; 0 before release 0.6."""
     undo_budget_bytes: int = 0
-    """The partition's share of the node's budget for the history."""
+    """The partition's share of the disk space that the node may use for history that it keeps only
+    for undo; 0 before release 0.6.
+    """
     undo_age_seconds: float = 0.0
-    """The node's option `undo_age_ms`; 0 if the node keeps no history for undo."""
+    """How far back undo should reach: the node's option `undo_age_ms`, in seconds. It is 0 if the
+    node keeps no history for undo, and before release 0.6.
+    """
     undo_reach_seconds: float = 0.0
-    """The part of `undo_age_seconds` that fits the budget."""
+    """An estimate of how far back undo can reach. It is less than `undo_age_seconds` if the history
+    of that period would exceed `undo_budget_bytes`, and 0 before release 0.6.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """A node's view of another member, or of a node that was added but has not joined yet.
+    """A node's view of a member, or of a node that was added but has not joined yet.
 
     Part of `NodeStatus`; users do not construct it.
+
+    Attributes:
+        identity: As in `Member`; 0 if the peer has not joined yet.
+        connected: Whether the reporting node has a connection to the peer, or is the peer.
+        learner: Whether the peer has no vote until it is promoted.
+        leaving: Whether the peer is being removed or replaced.
+        expected: Whether the peer was added but has not joined yet.
+        replaces: The name of the member that an expected peer replaces; otherwise empty.
     """
 
     identity: int
@@ -193,7 +228,22 @@ class Activity:
 class NodeStatus:
     """A node's report on itself, its groups and the other nodes.
 
-    Returned by `AsyncClient.status`; users do not construct it.
+    Returned by `AsyncClient.status`; users do not construct it. A field has its default value if
+    the node's release is too old to report it.
+
+    Attributes:
+        endpoint: The address at which the client reached the node.
+        cluster_id: The id of the cluster; empty if the node is not part of one yet.
+        identity: The random number that identifies the node's data directory.
+        version: The node's release of kvorum.
+        protocol: `"raft"` or `"paxos"`.
+        level: The cluster's feature level, as known to this node.
+        groups: The node's replicas.
+        members: All members, including this node, and the added nodes that have not joined yet.
+        disk_bytes: The sum of `log_bytes` and `state_bytes`.
+        resident_bytes: The resident memory of the process: current on Linux, the peak elsewhere.
+        loop_lag_ms: The longest delay of the node's event loop in the last ten seconds.
+        alarms: One message for each condition that needs an operator's attention.
     """
 
     endpoint: str
@@ -228,6 +278,7 @@ class NodeStatus:
     state_bytes: int = 0
     """The disk space that this node uses for keys and values, including their history."""
     client_streams: int = 0
+    """The number of open client streams."""
     watches: int = 0
     in_flight: int = 0
     """The number of client requests in progress."""
@@ -240,9 +291,7 @@ class NodeStatus:
     oldest first. Empty unless requested.
     """
     election_timeout_ms: int = 0
-    """The time after which an unresponsive leader is replaced. Release 0.1 leaves this and all
-    following fields unset.
-    """
+    """The minimum time after which an unresponsive leader is replaced; 0 in release 0.1."""
     open_files: int = 0
     open_files_max: int = 0
     """The process's limit for `open_files`, which counts files and connections."""
@@ -256,7 +305,6 @@ class NodeStatus:
     """The Unix time at which the node's TLS certificate expires; 0 without TLS."""
     ca_ends: float = 0.0
     """The Unix time at which the certificate of the node's CA expires; 0 without TLS."""
-    # Nodes before release 0.3.0 leave all of the remaining fields unset.
     certificate_begins: float = 0.0
     """The Unix time at which the node's TLS certificate became valid; 0 without TLS, and before
     release 0.3.0.
@@ -266,7 +314,9 @@ class NodeStatus:
     before release 0.3.0.
     """
     certificate_serial: str = ""
+    """The serial number of the node's TLS certificate, in hexadecimal."""
     accepts_plaintext: bool = False
+    """Whether the node accepts connections without TLS."""
     auth_enabled: bool = False
     administrators: int = 0
     """The number of users who may manage users and roles (the capability `users`)."""
@@ -283,13 +333,13 @@ class NodeStatus:
     limits: tuple[LimitUsage, ...] = ()
     """The limits and their use; empty before release 0.5."""
     archive_lag_seconds: float | None = None
-    """The age of the newest state that `kvorum backup follow` saved; None without an archive."""
-    archive_interval_seconds: float = 0.0
-    """The `--interval` of that command. Of several archives, both fields describe the one that has
-    missed the most intervals.
+    """The age of the newest state that `kvorum backup follow` saved; None without an archive. With
+    several archives, it describes the one that has missed the most intervals.
     """
+    archive_interval_seconds: float = 0.0
+    """The `--interval` of the archive that `archive_lag_seconds` describes."""
     archives: tuple[ArchiveStatus, ...] = ()
-    """Each archive; empty before release 0.6."""
+    """The state of each archive; empty before release 0.6."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.
@@ -348,7 +398,7 @@ class FaultTolerance:
     Attributes:
         failures: The number of nodes that can fail, whichever they are, without stopping writes or
             losing data. None if a partition or the catalog is already unavailable.
-        text: The same as a sentence.
+        text: A sentence that states the number, or names the unavailable groups.
     """
 
     failures: int | None
