@@ -19,8 +19,8 @@ LAG_GRACE_SECONDS = 60
 KvorumArchiveLags.
 """
 GAP_WARNING_SECONDS = 86_400
-"""An older gap is only a note, because it cannot be filled. The alert rule KvorumArchiveGap uses
-the same age.
+"""The age at which a gap is reported as a note instead of a warning, because no action can fill it.
+The alert rule KvorumArchiveGap uses the same age.
 """
 
 

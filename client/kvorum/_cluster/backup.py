@@ -118,9 +118,11 @@ class BackupMethods(KeyValue):
         """Write a consistent snapshot of the whole cluster to a file.
 
         The backup contains every write that was acknowledged before the call. With several
-        partitions, writers wait for a few milliseconds while it starts. After an error, a path is
-        unchanged; an open file is unusable, and reading it reports that. Without `source`, a backup
-        to a path or a seekable file starts again on another node if its node fails.
+        partitions, writers wait for a few milliseconds while it starts.
+
+        If the copy fails, a path is left unchanged. An open file is left incomplete, and a restore
+        rejects it. If a node fails during the copy and `source` is omitted, the backup restarts up
+        to twice, provided that `file` is a path, a `BytesIO` or a seekable file from `open`.
 
         Args:
             file: A path, or a file opened for binary writing. A path is created or replaced when
@@ -167,7 +169,7 @@ class BackupMethods(KeyValue):
 async def saving_backup(
     caller: Caller, file: BackupFile, progress: Callable[[int, int], None]
 ) -> AsyncIterator[BackupSummary]:
-    """Write the base of an archive to `file`, with the remaining time of each key with a TTL. The
+    """Write an archive's full backup to `file`, with the remaining time of each key with a TTL. The
     nodes record the backup's time only if the block succeeds.
     """
     backup = _Backup(caller, file, "", (), progress, None, with_remaining=True)

@@ -1,8 +1,8 @@
-"""The methods of `AsyncClient` that change the cluster's membership.
+"""The methods of `AsyncClient` for the cluster's members, limits, feature level and leaders.
 
-A call returns once the cluster has durably recorded the desired membership. The cluster then
-carries out the change in small steps, and `membership` reports the progress. All calls are
-idempotent, so they can be retried after `UnknownOutcome`.
+A call that changes the membership returns once the cluster has durably recorded the target. The
+cluster then carries out the change in small steps, and `membership` reports the progress. These
+calls are idempotent, so they can be retried after `UnknownOutcome`.
 """
 
 import asyncio
@@ -185,7 +185,8 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The other members cannot hold all replicas.
+            InvalidRequest: The member does not exist or is being removed, or the other members
+                cannot hold all replicas.
 
         Example::
 
@@ -234,7 +235,8 @@ class MemberMethods(KeyValue):
         Replicas are copied or deleted in the background, until `Membership.settled` is true.
 
         Args:
-            replicas: The new number, from 1 to 7. Three tolerate one failure, and five two.
+            replicas: The new number, from 1 to 7. Three replicas tolerate one failure, and five
+                tolerate two.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
@@ -266,8 +268,9 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: A name is unknown, a value is lower or unsafe, or the cluster is below
-                feature level 7. Nothing was changed.
+            InvalidRequest: A name is not a cluster limit, or the cluster is below feature level 7.
+                Also raised if a value is below the current one, exceeds the limit's maximum, or
+                would make responses or snapshot messages too large. Nothing was changed.
             UnknownOutcome: Not every partition confirmed the change in time. Retrying is safe.
 
         Example::

@@ -117,7 +117,8 @@ class ClusterMethods(KeyValue):
 
         Raises:
             InvalidRequest: `group` is missing or is not a partition.
-            PermissionDenied: The user may neither read nor write all keys.
+            PermissionDenied: The user has no grant that covers the start of the key space. Read or
+                write permission for all keys is enough.
 
         Example::
 
@@ -230,7 +231,7 @@ class ClusterMethods(KeyValue):
         """Check now whether the replicas of each group store identical data.
 
         The replicas read all their rows at a throttled rate, so allow enough time. The cluster
-        automatically rebuilds a replica that differs from a quorum.
+        automatically rebuilds a replica that differs from the majority.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.

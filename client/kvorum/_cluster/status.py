@@ -1,4 +1,4 @@
-"""Status and leadership requests to individual nodes. `dial` opens a stream to a node.
+"""Requests to individual nodes: status, state comparison and leadership transfer.
 
 Operators need a node's own view even when the cluster has no quorum, so these unary calls bypass
 the dispatcher, its retries and its search for a leader.
@@ -197,7 +197,8 @@ def endpoint_of(node: NodeStatus) -> str:
     """Return the endpoint for further calls to `node`.
 
     An endpoint other than the node's own address may be a load balancer, so it is pinned to the
-    member. Pinning is unnecessary with a single member, and impossible below `RELAY_LEVEL`.
+    member: whichever node receives a call relays it to that member. Pinning is unnecessary with a
+    single member, and impossible below `RELAY_LEVEL`.
     """
     own = next((member.address for member in node.members if member.identity == node.identity), "")
     if own in ("", node.endpoint) or len(node.members) == 1 or node.level < RELAY_LEVEL:
@@ -375,7 +376,7 @@ def _awaits_late_hash(leader: GroupStatus, status: ClusterStatus) -> bool:
 
 
 def _comparison(leader: str, replica: GroupStatus) -> StateComparison:
-    # `compared_index` is the index of the last comparison in which a quorum agreed.
+    # `compared_index` is the index of the last comparison in which a majority agreed.
     has_quorum = replica.differs or replica.compared_index == _finding_index(replica)
     return StateComparison(
         replica.group, leader, replica.differs, replica.comparison, has_quorum=has_quorum

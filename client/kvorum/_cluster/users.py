@@ -1,8 +1,7 @@
 """The methods of `AsyncClient` that manage users, roles and authentication.
 
-When auth is enabled they require the `users` capability. A call returns once the cluster has
-committed the change, and every node enforces it within two seconds. Calls can be retried, but
-removing something that no longer exists is rejected.
+A call returns once the cluster has committed the change. Calls can be retried, but removing
+something that no longer exists is rejected.
 """
 
 from collections.abc import Sequence
@@ -40,8 +39,9 @@ class UserMethods(KeyValue):
     async def accounts(self, *, timeout: Duration | None = None) -> Accounts:
         """Return the users and roles of the cluster, and whether auth is enabled.
 
-        When auth is enabled, this and the other account methods require the `users` capability.
-        Every node enforces a change within two seconds.
+        When auth is enabled, this and the other account methods require the `users` capability,
+        except that users may change their own password. Every node enforces a change within two
+        seconds.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
@@ -137,7 +137,8 @@ class UserMethods(KeyValue):
             The number of those keys; None below feature level 7, or if a partition is unavailable.
 
         Raises:
-            InvalidRequest: The user does not exist, or is the last one with the `users` capability.
+            InvalidRequest: The user does not exist, or auth is enabled and the user is the last one
+                with the `users` capability.
 
         Example::
 
@@ -203,8 +204,8 @@ class UserMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Raises:
-            InvalidRequest: The role does not exist, or no user with the `users` capability would
-                remain.
+            InvalidRequest: The role does not exist, or auth is enabled and no user with the `users`
+                capability would remain.
 
         Example::
 
