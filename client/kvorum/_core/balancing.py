@@ -41,7 +41,7 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Make the new `route` spread its reads, unless the mode is "sticky"."""
+        """Enable load balancing for the new `route`, unless the mode is "sticky"."""
         if self._spreads:
             route.is_spread = True
             # Start at a random node, so that clients do not all choose the same one.
@@ -96,8 +96,8 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Mark the silent links that carry `calls` as suspect. Requeue each call that is in flight
-        only on suspect links.
+        """Mark each silent link on which one of `calls` is in flight as suspect (see `link.py`).
+        Requeue each call that is in flight only on suspect links.
         """
         for call in calls:
             for link in call.carriers:

@@ -33,11 +33,13 @@ if TYPE_CHECKING:
     from kvorum._core.route import Route
 
 SESSION_WINDOW_MAX = 4096
-"""The most unacknowledged commands of a session, unless the node sets a lower limit."""
+"""The limit on the unacknowledged commands of a session, unless the node sets a lower one."""
 
 
 class Promise(Protocol):
-    """The part of `asyncio.Future` that completes a call. It is done if no caller waits."""
+    """The part of `asyncio.Future` that completes a call. `done` is also true if the caller has
+    cancelled the call.
+    """
 
     def done(self) -> bool: ...
 

@@ -4,7 +4,8 @@ The client learns a group's leader from three sources, the most reliable first:
 
 1. A response from the leader itself.
 2. A hint: the leader's address in another node's rejection.
-3. The partition table that a node sends when a connection opens.
+3. The partition table in a node's hello, which is sent when a connection opens or the table
+   changes.
 
 The last two may be outdated. The search therefore skips hints to nodes that are down or
 unresponsive, and follows only a few hints in a row. It then tries the nodes that have a replica of
@@ -31,8 +32,8 @@ REPLACED = (
 SEARCH_SECONDS = 0.010
 """The delay between steps of a leader search. Jitter adds up to the same amount."""
 FAST_STEPS = 200
-"""The steps of a leader search before it backs off. They take about three seconds, which covers
-several elections with the default timeouts.
+"""The steps of a leader search before it backs off. Each step tries one node. Together they take
+about three seconds, which covers several elections with the default timeouts.
 """
 SEARCH_GROWTH, SEARCH_SECONDS_MAX = 1.1, 0.2
 """The factor by which each later delay grows, and the longest delay."""
@@ -115,7 +116,7 @@ class Directory:
         self.names.reset()
 
     def end_dead_streams(self, now: float) -> None:
-        """Set `unwanted` on each link that has been suspect and silent for too long."""
+        """Make the I/O layer close each link that has been unresponsive for too long."""
         for link in self._links.values():
             link.unwanted |= link.is_dead(now)
 

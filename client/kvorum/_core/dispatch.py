@@ -51,7 +51,9 @@ SWEEP_SECONDS = 0.050
 would cost more than the call.
 """
 FEW_CALLS = 32
-"""The most pending calls among which `_sweep_during_search` finds the earliest deadline."""
+"""With more pending calls than this, `_sweep_during_search` does not examine them, and does not
+postpone the sweep.
+"""
 
 CONTACT_GROUP = -1
 """The pseudo-group of requests that are never sent. They only wait for a hello, the first message
@@ -188,14 +190,10 @@ class Dispatcher:
         self.request_bytes_max = min(max(self.request_bytes_max, size), REQUEST_BYTES_CEILING)
 
     def give_up(self, call: Request) -> None:
-        """Stop tracking and retrying `call`. If it was already sent, it may still be applied."""
         self.pending.give_up(call)
 
     def abandon(self, error: KvorumError) -> None:
-        """Fail all pending requests with `error`.
-
-        A write that may already have been applied fails with `UnknownOutcome` instead.
-        """
+        """Record that the client is closed, and fail its calls as `PendingCalls.fail_all` does."""
         self._is_closed = True
         self.pending.fail_all(error)
 
@@ -311,7 +309,7 @@ class Dispatcher:
                 raise ProtocolViolation(
                     "the node sent a response with different numbers of results and request ids"
                 )
-            # A long query that is still running causes responses without results.
+            # While a long query runs, the node sends empty responses to show that it is alive.
             if not numbers:
                 self._keep_waiting(link, replies.group, now)
             to_resend: list[Request] = []
@@ -368,7 +366,7 @@ class Dispatcher:
                 route.responded_at = now
 
     def tick(self, now: float) -> None:
-        """Queue the retries that are due, fail overdue calls, and leave unresponsive nodes."""
+        """Queue the retries that are due, fail overdue calls, and switch away from silent nodes."""
         for call in self._retries.due(now):
             call.route.requeue([call])
         if now < self._next_sweep:

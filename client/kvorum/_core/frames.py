@@ -35,7 +35,7 @@ def next_frame(
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:
-        # An untrusted target gets one request, the probe, until it responds.
+        # A node that is not known to serve the group gets only one request until it responds.
         allowance = 0 if route.probe_sent_at else 1
     frame = ClientFrame()
     size = 0
@@ -98,7 +98,7 @@ def _take_commands(
             continue
         if not call.encoded:
             # Check the head of the queue again: `prepare` may have put a request to open a client
-            # session in front of the write, or completed the write's future.
+            # session in front of the write.
             if not prepare(call, now) and waiting[0] is call:
                 break
             continue

@@ -23,7 +23,6 @@ It equals the shortest default election timeout. Trying earlier would be useless
 leader would not have been replaced yet.
 """
 ROUND_TRIP_SECONDS_MAX = 1.0
-"""The limit on the estimate `Link.round_trip`."""
 DEAD_STREAM_SECONDS = 3.0
 """How long a suspect node may be silent before the client reconnects. A connection can break
 without an error, for example after a fork.
@@ -83,7 +82,9 @@ class Link:
         """When the link last became IDLE, OPENING or READY."""
         self.retry_at = 0.0
         self.failures = 0
-        """The connections that have ended or failed to open since the last hello."""
+        """The number of connections that have ended or failed to open since the link last became
+        READY.
+        """
         self.received_at = self.silent_since = 0.0
         """When the node last sent a message, and the time from which `dead_seconds` is counted."""
         self.dead_seconds = DEAD_STREAM_SECONDS
@@ -151,7 +152,7 @@ class Link:
         self.changed_at = now
 
     def become_ready(self, now: float) -> None:
-        """Record that the node's hello has arrived."""
+        """Record that the node's first message, its hello, has arrived."""
         assert self.state is LinkState.OPENING, f"{self!r} was not being opened"
         assert not self.in_flight, "no request is sent before the hello"
         self.state = LinkState.READY

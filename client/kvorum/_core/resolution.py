@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 from kvorum_proto.net.endpoints import Answer, DnsName, Record
 
 TTL_SECONDS_MIN, TTL_SECONDS_MAX = 1.0, 300.0
-"""The bounds to which a result's TTL is clamped."""
 REFRESH_SECONDS_MIN = 0.5
 """The minimum interval between lookups of one name, however many endpoints fail."""
 RETRY_SECONDS_MAX = 2.0
@@ -96,7 +95,7 @@ class Resolution:
         return found
 
     def describe(self) -> list[str]:
-        """Return one error message for each DNS name whose lookup has failed."""
+        """Return a message for each name whose last lookup failed, or that has no result yet."""
         return [
             f"{name} {known.error_text}" for name, known in self._names.items() if known.error_text
         ]

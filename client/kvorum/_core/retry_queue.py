@@ -38,7 +38,7 @@ class RetryQueue:
         return self._calls[0][0] if self._calls else float("inf")
 
     def due(self, now: float) -> Iterator[Request]:
-        """Remove and yield the calls whose retry time has come."""
+        """Remove the calls whose retry is due, and yield those that have not completed."""
         while self._calls and self._calls[0][0] <= now:
             call = heapq.heappop(self._calls)[2]
             if not call.promise.done():

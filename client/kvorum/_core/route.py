@@ -6,10 +6,10 @@ Trying a wrong node therefore costs one rejected request, however many are queue
 the client tries the nodes in round-robin order, one every 10 to 20 ms, and less often during a long
 outage.
 
-A group's writes and linearizable reads share a route, because both need the leader. Stale reads
-and follower reads have a separate route, on which any replica is trusted. With load balancing (see
-`balancing`), that route uses all healthy replicas instead of a single target. If no replica is
-healthy, it falls back to trying one target at a time.
+A group's writes share a route with the reads that need the leader. Stale reads, and linearizable
+reads that a follower may serve, have a separate route, on which any replica is trusted. With load
+balancing (see `balancing`), that route uses all healthy replicas instead of a single target. If no
+replica is healthy, it falls back to trying one target at a time.
 """
 
 from collections import deque
@@ -75,7 +75,9 @@ class Route:
         """The address of the last node that served a request as the leader."""
         self.trusted = False
         self.probe_sent_at = 0.0
-        """When the target last got a request; 0 if it has got none, or has rejected one since."""
+        """When a request was last sent to the target; 0 if none was sent, or if the target has
+        rejected one since.
+        """
         self.targeted_at = 0.0
         """When the latest target was chosen, or 0 if the route has never had one."""
         self.responded_at = 0.0
@@ -93,9 +95,9 @@ class Route:
         self.is_spread = False
         """Whether the reads are load balanced across the replicas."""
         self.rejections: dict[Link, NodeHealth] = {}
-        """The ejection state of each node that has rejected a read of this route."""
+        """For each node that has rejected a read of this route: whether load balancing skips it."""
         self.share = ALL_WAITING
-        """The most requests in the next frame. The load balancer sets it to divide reads."""
+        """The limit on the requests in the next frame, with which `Balancer` divides the reads."""
         self.is_probing = False
         """Whether the next read is sent to two nodes: to a failed node, to test whether it has
         recovered, and to a healthy node, in case it has not.

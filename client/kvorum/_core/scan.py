@@ -6,9 +6,9 @@ A group returns a page of items and the key at which to continue. All pages of a
 the revision of its first page, so concurrent writes are invisible. If the scan allows stale reads,
 later pages may come from any replica that has reached that revision.
 
-The scan yields whole pages, not single items. The blocking client receives them from a background
-thread, and so needs only one thread switch per page. Each page is a new list, so the caller may
-clear it to free the items before it requests the next page.
+`items` yields single items, and `pages` yields lists of them. The blocking client receives whole
+pages from its background thread, and so needs only one thread switch per page. Each page is a new
+list, so the caller may clear it to free the items before it requests the next page.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
@@ -59,7 +59,8 @@ def items(
     first_pages: Sequence[ScanResult] = (),
 ) -> Paged[Item]:
     """Iterate over up to `limit` items (0 for all) of `query` from `groups`, merged in order.
-    `first_pages` are pages that the caller has already read.
+    If the caller has already read the first page of every group, `first_pages` has those pages in
+    the order of `groups`.
     """
     return Paged(pages(read_page, groups, query, limit, first_pages))
 

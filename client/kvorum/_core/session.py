@@ -56,7 +56,6 @@ class ClientSession:
 
     @property
     def waiting(self) -> int:
-        """The number of writes that await a response."""
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:

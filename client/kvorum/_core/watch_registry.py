@@ -1,8 +1,8 @@
 """Decide which nodes serve the watches of a client. This module does no I/O.
 
-A watch has one subscription for each group that stores keys of its range. Such a subscription
-is called a feed. The client opens at most one watch stream to each node, and a stream can carry
-many feeds. A feed is always in exactly one of these states:
+A watch has one feed for each group that stores keys of its range (see `subscriptions`). The client
+opens at most one watch stream to each node, and a stream can carry many feeds. A feed is always in
+exactly one of these states:
 
 - assigned to a stream;
 - waiting to be assigned to a stream;
@@ -10,7 +10,7 @@ many feeds. A feed is always in exactly one of these states:
 - ended.
 
 Any node that has a replica of a group can serve the feeds of that group. If no such node is
-available, the client tries the other nodes, because its routing table may be outdated.
+available, the client tries the other nodes, because its list of replicas may be outdated.
 
 `_io.pump` does the network I/O and calls the methods of `WatchRegistry`. In those methods, `now` is
 a monotonic time in seconds. The function `jitter` returns random numbers in [0, 1).
@@ -64,7 +64,9 @@ If a node rejects a watch request, the client avoids it for a random fraction of
 IDLE_STREAM_SECONDS = 30.0
 """How long an unused stream stays open for the next watch."""
 FREQUENT_WAIT_SECONDS = 1.0
-"""A recipe's watch prefers the leader if it starts this soon after the previous one."""
+"""The watch of a lock or another recipe prefers the leader, which has each event first, if it
+starts within this time after the client's previous such watch.
+"""
 ASSIGN_SECONDS = 0.050
 """The interval between attempts to assign the waiting feeds."""
 
