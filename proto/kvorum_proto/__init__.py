@@ -2,6 +2,6 @@
 
 The ``.proto`` files are the interface for other languages and are included in the distribution.
 ``make proto`` generates the ``*_pb2`` modules, which are checked in so that installation needs no
-compiler; ``make check`` verifies that they are current. The hand-written modules (streams, tokens,
-endpoints, the backup format) import no other kvorum package.
+compiler; ``make check`` verifies that they are current. This package imports no other kvorum
+package.
 """

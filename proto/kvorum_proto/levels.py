@@ -35,7 +35,7 @@ BOOTSTRAP_LEVEL: Final = 5
 COMPLETE_GETS_LEVEL: Final = 5
 """A txn is rejected if a get exceeds the response limits, instead of returning no item."""
 DELETE_STEP_LEVEL: Final = 5
-"""A range delete that is not atomic stops after ``DELETE_STEP_BYTES``."""
+"""A range delete that is not atomic stops after 8 MiB of values, unless it is part of a txn."""
 DISTINCT_IDS_LEVEL: Final = 5
 """Keys with a TTL in different partitions get different lease ids."""
 KEY_ROTATION_LEVEL: Final = 5
@@ -85,15 +85,19 @@ ARCHIVE_LEVEL: Final = 7
 BOUNDS_MESSAGE_LEVEL: Final = 7
 """A stored OUT_OF_BOUNDS rejection names the key, its value and the bound."""
 BREAK_AUDIT_LEVEL: Final = 7
-"""A revocation that breaks a lock names the holder's key, for the audit log."""
+"""A lease revocation that breaks a lock names the holder's key, for the audit log."""
 CLAIM_CHAIN_LEVEL: Final = 7
-"""Over the storage quota, nodes accept a txn that claims the first free one of several jobs."""
+"""A queue's consumer can try to claim several jobs in one txn, which stops at the first free job.
+Nodes accept such a txn even if the storage quota is exceeded.
+"""
 EXPIRING_KEYS_LEVEL: Final = 7
 """Keys with a TTL are indexed on disk, are exempt from ``leases_max``, and can outlive a user."""
 FENCED_COMMANDS_LEVEL: Final = 7
 """A command can depend on the locks of a transaction in other groups (``Submission.within``)."""
 FITNESS_LEVEL: Final = 7
-"""Nodes exchange ``FitnessReport`` messages, and an unfit leader transfers its leadership."""
+"""Nodes exchange ``FitnessReport`` messages, so that a leader with a slow disk, for example,
+transfers its leadership.
+"""
 FORMAT_4_LEVEL: Final = 7
 """Rows are marked as format 4. Release 0.4 then rejects the state, because it would apply entries
 to that state differently.
@@ -105,8 +109,8 @@ RELAY_LEVEL: Final = 7
 REMOVED_NAMES_LEVEL: Final = 7
 """The names of removed users are kept."""
 SWEEP_BUDGET_LEVEL: Final = 7
-"""A sweep no longer counts against the ``range_keys_max`` of its txn's other operations, and it is
-limited in bytes.
+"""A large atomic delete no longer counts against the ``range_keys_max`` of its txn's other
+operations, and it is limited in bytes.
 """
 UNDO_HISTORY_LEVEL: Final = 7
 """The history records its own size, and etcd's ``Compact`` only hides revisions."""
@@ -131,5 +135,5 @@ other appends to that queue (``TransactionPart.shares_appends``).
 """
 SHORT_STEPS_LEVEL: Final = 8
 """Even with raised limits, a node deletes at most ``STEP_KEYS_MAX`` keys and collects at most
-``STEP_ITEMS_MAX`` items without pausing.
+``STEP_ITEMS_MAX`` items without pausing (see ``kvorum_server.cluster_limits``).
 """

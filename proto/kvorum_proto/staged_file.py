@@ -29,7 +29,9 @@ has not locked it yet.
 def staged_file(
     file: Path, staging: Path, publish: Callable[[Path, Path], None]
 ) -> Iterator[BinaryIO]:
-    """Open a private file in the directory `staging`. After the block, `publish` it as `file`."""
+    """Open a temporary file with mode 0600 in the directory `staging`. If the block succeeds, sync
+    the file and call `publish`, such as ``os.replace``, with its path and `file`.
+    """
     part = staging / f".kvorum-{secrets.token_hex(8)}.part"
     try:
         _delete_abandoned(staging)
@@ -50,7 +52,7 @@ def staged_file(
 
 
 def write_durably(file: Path, content: bytes) -> None:
-    """Create or replace the private file `file`, atomically and durably. Raise OSError."""
+    """Create or replace `file` with mode 0600, atomically and durably. Raise OSError."""
     with staged_file(file, file.parent, os.replace) as opened:
         opened.write(content)
 

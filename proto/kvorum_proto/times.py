@@ -1,4 +1,4 @@
-"""Parses and converts the wall-clock times of revisions."""
+"""Parse the times that users enter, and convert times to and from Unix microseconds."""
 
 import re
 import time
@@ -135,7 +135,6 @@ def _local_times(naive: datetime) -> list[datetime]:
 
 
 def to_microseconds(moment: datetime) -> int:
-    """Return the Unix time of `moment`."""
     return (moment - EPOCH) // MICROSECOND
 
 

@@ -1,4 +1,4 @@
-"""Decode user-written text files and expand paths, for the CLI and the nodes.
+"""Handle the files that users name: decode text, expand paths, and copy pipes to temporary files.
 
 UTF-8 with a byte-order mark and UTF-16, both common on Windows, are detected from the first bytes.
 A legacy code page cannot be detected, so the error names the line instead of guessing.

@@ -1,1 +1,1 @@
-"""Finding and authenticating nodes: endpoints, DNS lookups, TLS and certificate names."""
+"""Finding and authenticating nodes: endpoints, DNS lookups, timeouts, TLS and certificates."""

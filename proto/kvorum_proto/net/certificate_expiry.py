@@ -27,7 +27,7 @@ def is_renewal_due(begins: float, ends: float, now: float) -> bool:
 
 
 def describe_remaining(seconds: float) -> str:
-    """Format a certificate's remaining lifetime for a message, in a suitable unit of time.
+    """Format a duration for a message, in a suitable unit of time.
 
     >>> describe_remaining(20 * DAY_SECONDS), describe_remaining(18_000), describe_remaining(45)
     ('20 days', '5 hours', '45 seconds')

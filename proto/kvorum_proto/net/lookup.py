@@ -32,7 +32,7 @@ UNLIMITED = float("inf")
 """The TTL of a host without resolved addresses. It does not shorten the TTL of the SRV answer."""
 
 Hosts = tuple[tuple[str, ...], float]
-"""The result of a DNS lookup of one host: its addresses, and one TTL in seconds for all of them."""
+"""The addresses of one host, and their TTL in seconds."""
 
 
 def import_dependencies() -> None:

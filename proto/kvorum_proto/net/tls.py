@@ -78,7 +78,6 @@ class TlsFiles:
             raise TlsError("a TLS certificate requires its private key: give both files or neither")
 
     def paths(self) -> list[str]:
-        """Return the paths of the PEM files that are configured."""
         return [path for path in (self.ca, self.certificate, self.key) if path]
 
 

@@ -1,3 +1,3 @@
-"""Formats that clients and nodes share: message framing, backup files, the hashes that assign keys
-to partitions, and transaction ids.
+"""Formats that clients and nodes share: streams and relays, backup files, the hashes that assign
+keys to partitions, transaction ids, and the classification of txns and errors.
 """

@@ -60,6 +60,7 @@ so the damaged file is rejected immediately.
 """
 
 PIECE_BYTES = 4 << 20
+"""The size limit of one read from the file."""
 DIGEST_BYTES = 16
 SHA256_BYTES = 32
 ETCD_ALIGNMENT = 512
@@ -283,7 +284,7 @@ def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
 
 
 class BlockWriter:
-    """Passes a preamble and checksummed blocks to `write`, and counts them in `size_bytes`."""
+    """Passes a preamble and checksummed blocks to `write`, and counts their bytes."""
 
     def __init__(self, write: Callable[[bytes], object]) -> None:
         self._write = write
@@ -306,7 +307,7 @@ class BlockWriter:
 
 
 class BlockReader:
-    """Reads the blocks that follow `preamble`. `size_bytes` is None if it is unknown."""
+    """Reads the blocks that follow `preamble`. `size_bytes` is the file's size, if known."""
 
     def __init__(self, file: BinaryIO, name: str, preamble: bytes, size_bytes: int | None) -> None:
         self._file = file
@@ -574,7 +575,6 @@ class BackupContents:
 
     @property
     def items(self) -> int:
-        """The number of items in all groups."""
         return sum(count.items for _, count in self.groups)
 
 
@@ -582,7 +582,7 @@ def verify_backup(
     file: BinaryIO, name: str, progress: Callable[[BackupReader], None] | None = None
 ) -> BackupContents:
     """Verify a whole backup file, and return a summary of its contents. The `progress` callback is
-    called after each block of the file.
+    called after each block between the header and the trailer.
 
     Raise NotABackup, NewerBackup or CorruptBackup if it is invalid.
     """

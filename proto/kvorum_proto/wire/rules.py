@@ -34,7 +34,7 @@ _RULE_BY_PHRASE = {
 
 
 def rule_of(error: Error) -> str:
-    """Return ``error.rule``. Nodes before release 0.4 name the rule only in the message.
+    """Return the rule of `error`, or "". Older nodes name it only in the message.
 
     >>> rule_of(Error(code=LIMIT_EXCEEDED, message="the session stores too many bytes"))
     'session_bytes_max'

@@ -7,13 +7,14 @@
     frame    = length (4)  payload (length)
     end      = length (4) with its highest bit set  reason (length)
 
-Integers are big-endian, and a payload is a protobuf message of this package. A side that has
-finished sending writes an end marker. Its reason is empty on success, and otherwise a gRPC status
-name, a space and a one-line message. A connection that closes without an end marker is broken.
+The connecting side sends ``dialled``, and the other side ``accepted``. Sizes are in bytes, integers
+are big-endian, and a payload is a protobuf message of this package. A side that has finished
+sending writes an end marker. Its reason is empty on success, and otherwise a gRPC status name, a
+space and a one-line message. A connection that closes without an end marker is broken.
 
 A side that receives an unacceptable frame ends the stream with the reason, so that both sides can
 report it. To disconnect, a side half-closes the connection; over TLS, which cannot be half-closed,
-it sends a second end marker. ``docs/develop/design.md`` explains why gRPC is supported too.
+it sends a second end marker. ``grpc_stream.py`` carries the same frames over gRPC.
 """
 
 import asyncio
@@ -173,7 +174,6 @@ class Stream(asyncio.Protocol):
         return self._pop_frame()
 
     def _pop_frame(self) -> bytes:
-        """Remove and return the oldest received frame."""
         frame = self._frames.popleft()
         self._unread_bytes -= len(frame)
         if self._is_paused and self._unread_bytes <= UNREAD_BYTES_MAX // 2:

@@ -62,7 +62,6 @@ class TokenRange:
         return cls(number * width, last)
 
     def holds(self, key: bytes) -> bool:
-        """Return whether the token of `key` is in this range."""
         return self.first <= token_of(key) <= self.last
 
 

@@ -3,7 +3,7 @@
 from kvorum_proto.command_pb2 import TransactionId
 
 RESERVATION_MS_MAX = 10_000
-"""The maximum duration of a reservation."""
+"""How long a reservation may make other commands wait, even if its client keeps renewing it."""
 
 NUMBER_BYTES = 16
 TICKET_BYTES = 8
@@ -12,8 +12,8 @@ TICKET_BYTES = 8
 def ticket_of(number: bytes) -> bytes:
     """Return the ticket of the transaction whose `TransactionId` has this `number`.
 
-    A ticket identifies the transaction's reservation in a leader's lock queue. A retry has a new
-    number, but can start it with the same ticket to keep its position in that queue.
+    A ticket identifies the transaction's reservation in a leader's lock queue. Each retry has a new
+    number. If that number begins with the same ticket, the retry keeps the reservation.
     """
     return number[:TICKET_BYTES]
 

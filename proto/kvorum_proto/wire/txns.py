@@ -1,4 +1,4 @@
-"""Classifies txns, for the client and the server."""
+"""Classifies txns and the parts of transactions, for the client and the server."""
 
 from kvorum_proto.command_pb2 import TransactionPart, Txn
 
