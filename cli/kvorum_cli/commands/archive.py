@@ -67,7 +67,7 @@ def _parse_keep(
     "--keep",
     callback=_parse_keep,
     metavar="DURATION",
-    help="How far back the archive must reach. [30d, or the archive's if longer]",
+    help="How long changes stay restorable. [30d, or the previous --keep if that is longer]",
 )
 @click.option(
     "--interval",
@@ -79,9 +79,9 @@ def _parse_keep(
 def follow(archive: str, keep: float | None, interval: float) -> None:
     """Back up continuously to ARCHIVE.
 
-    Saves a daily full backup and all changes, so that any time can be restored. Runs until SIGTERM
-    or Ctrl-C. ARCHIVE is a directory or s3://BUCKET/PREFIX. S3 is configured with
-    AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
+    Saves all changes, so that any time within --keep can be restored. A full backup is normally
+    added once a day. Runs until SIGTERM or Ctrl-C. ARCHIVE is a directory or s3://BUCKET/PREFIX. S3
+    is configured with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
     """
     expand_home(archive, write_note)  # warns about a directory that is named "~"
     store, _ = open_store(archive, create=True)
@@ -137,8 +137,9 @@ def _report(event: str, text: str) -> None:
 def unfollow(archive: str | None) -> None:
     """Stop reporting a retired ARCHIVE, or all archives.
 
-    Stop the followers first. While a follower runs, this only dismisses the damage and the gap that
-    'kvorum doctor' reports. The archive is not changed.
+    The cluster then no longer expects a continuous backup. Stop 'kvorum backup follow' first. While
+    that is running, this command only dismisses the warnings of 'kvorum doctor' about damage or a
+    gap in the archive. The archive is not changed.
     """
     if archive == "":
         raise click.UsageError("ARCHIVE is empty; omit it to stop reporting all archives")
@@ -169,7 +170,7 @@ def unfollow(archive: str | None) -> None:
 
 
 def show_archive(location: str) -> None:
-    """Verify an archive and print its periods. Raise Stop if it is damaged."""
+    """Verify an archive and print its restorable periods. Raise Stop if it is damaged."""
     with progress_bar("reading") as show:
         reports = {archive: inspect_archive(archive, show) for archive in open_archives(location)}
     if settings().json:

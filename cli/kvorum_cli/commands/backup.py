@@ -1,10 +1,11 @@
 """``kvorum backup``: save, inspect and restore backups.
 
-``save`` streams a backup through the SDK into a temporary file, which is renamed once it is
-complete and synced. ``inspect`` verifies a file offline. ``restore`` runs ``kvorum-server restore``
-for each data directory. Without ``--name``, it arranges them as ``kvorum up`` expects.
+``save`` streams a backup through the SDK to standard output, or into a temporary file that is
+renamed once it is complete and synced. ``inspect`` verifies a file offline. ``restore`` runs
+``kvorum-server restore`` for each data directory. Without ``--name``, it arranges them as ``kvorum
+up`` expects.
 
-Progress bars are shown only on a terminal.
+``follow`` and ``unfollow`` are defined in ``commands.archive``.
 """
 
 from __future__ import annotations
@@ -118,8 +119,8 @@ backup.add_command(unfollow)
 def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None:
     """Save all keys and values to FILE.
 
-    The cluster keeps serving requests. The file contains the state at one revision, including every
-    write that was acknowledged before the backup started.
+    The cluster keeps serving requests. The file contains a consistent snapshot of the cluster,
+    including every write that was acknowledged before the backup started.
 
     If FILE is '-', the backup goes to standard output and the summary to standard error.
     """
@@ -429,8 +430,8 @@ def _report(restored: Restored, data: Path, time: str, *, is_local: bool) -> Non
 
 @contextmanager
 def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, str]]:
-    """Yield `options` and, unlike `_from_archive`, no time. If a subprocess cannot open the file by
-    name, add its contents to `options` as a stream.
+    """Yield `options`, and "" where `_from_archive` yields the restored time. If a subprocess
+    cannot open the file by name, add its contents to `options` as a stream.
     """
     file = options.file
     # A path such as /dev/stdin or /dev/fd/3 refers to a descriptor of this process.
@@ -445,7 +446,7 @@ def _from_file(options: Options, data: Path) -> Iterator[tuple[Options, str]]:
 def _from_archive(
     options: Options, location: str, to: str | None, data: Path, *, is_local: bool
 ) -> Iterator[tuple[Options, str]]:
-    """Yield `options` with the state at `to` as its stream, and the exact time."""
+    """Yield `options` with the state at `to` as its stream, and the exact time of that state."""
     point = None if to is None else Point().convert(to, None, None)
     if not is_local and isinstance(point, RelativeTime):
         raise click.UsageError("--to must be the same time on every machine, so not an age")

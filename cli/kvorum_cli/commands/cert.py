@@ -58,7 +58,7 @@ def cert(context: click.Context) -> None:
 
 
 def _options(days: int) -> Decorator:
-    """Return a decorator with the options for issuing a certificate, by default for `days`."""
+    """Return a decorator that adds the issuing options. `days` is the default of ``--days``."""
 
     def add(function: Callable[..., Any]) -> Callable[..., Any]:
         for option in (
@@ -300,7 +300,6 @@ def variables(made: IssuedCertificate) -> dict[str, str]:
 
 
 def describe_certificate(certificate: Certificate) -> str:
-    """Describe a certificate in one line."""
     from kvorum_cli.certificates import day
 
     now = datetime.now(UTC)

@@ -331,9 +331,10 @@ def cluster(context: click.Context) -> None:
 def feature_level(level: int | None) -> None:
     """Show the feature level, or raise it after an upgrade.
 
-    Until the level is raised, nodes can be rolled back to the older release. Raising it cannot be
-    undone, and is rejected (exit code 5) while a member does not support the level. Succeeds
-    without a change if the cluster is already at LEVEL or above.
+    The level is the version of the stored formats and commands that the cluster uses. Until it is
+    raised, nodes can be rolled back to the older release. Raising it cannot be undone, and is
+    rejected (exit code 5) while a member does not support the level. Succeeds without a change if
+    the cluster is already at LEVEL or above.
     """
 
     async def run(client: AsyncClient) -> Membership:
@@ -372,8 +373,9 @@ def level_hint(membership: Membership) -> str:
 def replicas(count: int | None, wait: bool) -> None:
     """Show or change the number of replicas of each partition.
 
-    Three replicas tolerate one node failure, five two and seven three. The cluster keeps serving
-    requests during the change, and finishes it even if this command is interrupted.
+    With majority quorums, three replicas tolerate one node failure, five tolerate two, and seven
+    tolerate three. The cluster keeps serving requests during the change, and finishes it even if
+    this command is interrupted.
     """
 
     async def run(client: AsyncClient) -> Membership:
@@ -403,8 +405,8 @@ def replicas(count: int | None, wait: bool) -> None:
 def limits(changes: tuple[str, ...]) -> None:
     """Show the limits and their use, or raise cluster limits.
 
-    The use is that of the fullest partition or node. A raise cannot be undone. If a value is lower
-    or unsafe, nothing changes (exit code 5).
+    The use is that of the fullest partition or node. Raising a limit cannot be undone. If a VALUE
+    is below the current limit or above what the cluster supports, nothing changes (exit code 5).
     """
     try:
         wanted = parse_limits(changes)

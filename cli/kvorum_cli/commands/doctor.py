@@ -29,7 +29,7 @@ from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_d
 
 SEVERITIES = ("critical", "warning", "note")
 LOCKS_SECONDS_MAX = 60.0
-"""A transaction that is in doubt for longer than this is considered stuck."""
+"""A transaction that is unfinished for longer than this is considered stuck."""
 
 
 @click.command(

@@ -120,8 +120,8 @@ async def _batches(items: AsyncIterator[Item]) -> AsyncIterator[list[Item]]:
 class Expiries:
     """Looks up the remaining TTL of each exported key.
 
-    `stale` is the maximum staleness of the reads. `is_past` means that the keys were read at an
-    earlier revision or time, so their current state is irrelevant.
+    `stale` is the maximum staleness of the reads, in seconds. `is_past` means that the keys were
+    read at an earlier revision or time, so their current state is irrelevant.
     """
 
     def __init__(
@@ -152,7 +152,7 @@ class Expiries:
         info = await client.lease_info(lease, of_key=item.key, max_staleness=stale)
         if info is not None or stale is None:
             return info
-        # After a failover, the replica may be older than the lease. A read at the item's revision
+        # After a failover, the replica may not have the lease yet. A read at the item's revision
         # moves the client to a replica that has reached it.
         with suppress(Compacted):
             await client.get(item.key, revision=item.mod_revision, max_staleness=stale)

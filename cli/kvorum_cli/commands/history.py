@@ -35,7 +35,7 @@ from kvorum_cli.views.output import escape, json_field, write_json, write_line, 
 )
 @click.option("--from-backup", metavar="ARCHIVE", help="Search an archive instead of the cluster.")
 @click.option("--fold/--no-fold", default=None, help="One line per bulk change. [in a terminal]")
-@click.option("--long", is_flag=True, help="Print all fields of KEY to a pipe or file too.")
+@click.option("--long", is_flag=True, help="With KEY: print all fields even if redirected.")
 def history(
     *,
     key: str | None,
@@ -51,8 +51,13 @@ def history(
     """List the changes of KEY or a prefix, newest first.
 
     Prints one tab-separated line per change: revision, time, author, put or delete, key and value,
-    escaped as in 'kvorum scan'. For KEY, a pipe or file gets only the revision, put or delete, and
-    the value. Deleted keys are included. Compaction discards old changes, but an ARCHIVE of
+    escaped as in 'kvorum scan'. If you give KEY without --long and redirect the output, a line has
+    only the revision, put or delete, and the value.
+
+    With --prefix, --fold combines each bulk change into one line. A bulk change is a transaction, a
+    range delete, or a quick series of writes by one author.
+
+    Deleted keys are included. Compaction discards old changes, but an ARCHIVE of
     'backup follow' keeps them.
     """
     if (key is None) == (prefix is None):

@@ -113,7 +113,7 @@ class Spool:
         self.size_bytes = 0
         self.extremes: dict[str, tuple[float, int, FileEntry]] = {}
         """The (size or TTL, line number, entry) of the longest key, the largest value, and the
-        longest and shortest TTL. The shortest TTL is negated.
+        longest and shortest TTL. The shortest TTL is negated, so that all four are maxima.
         """
 
     def add(self, line: int, entry: FileEntry) -> None:

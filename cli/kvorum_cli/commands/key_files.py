@@ -80,7 +80,8 @@ def export_line(entry: FileEntry) -> str:
 class ExportWriter:
     """Writes an export to `file`. Holds back one line, because the last line has its own ending.
 
-    The output ends within a line until the export is complete, so a killed export is invalid JSON.
+    Except on a terminal, the output ends within a line until the export is complete, so a killed
+    export is invalid JSON.
     """
 
     def __init__(self, file: BinaryIO) -> None:

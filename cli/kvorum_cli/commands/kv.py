@@ -194,8 +194,9 @@ def delete(
     """Delete KEY, or a range of keys.
 
     Up to 100,000 keys in one partition, or 1,000 in several, are deleted atomically. A larger range
-    is deleted in batches, unless --holding is given; after an error, run the command again. The
-    command that restores the range is printed on standard error.
+    is deleted in batches, as is a range in several partitions whose atomic delete fails; after an
+    error, run the command again. With --holding, the delete is atomic or fails. The command that
+    restores the range is printed on standard error.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
@@ -517,7 +518,10 @@ def incr(
 
 
 def read_value(argument: str, value: str | None, option: str, file: str | None) -> bytes | None:
-    """Return the value given as an argument or a file, or None if neither was given."""
+    """Return the value given as an argument or a file, or None if neither was given.
+
+    `argument` and `option` are the names of `value` and `file` in an error message.
+    """
     if value is not None and file is not None:
         raise click.UsageError(f"give either {argument} or {option}, not both")
     if STANDARD_INPUT in (value, file):

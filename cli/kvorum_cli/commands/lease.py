@@ -168,7 +168,6 @@ def list_leases() -> None:
 
 
 def lease_row(lease: LeaseInfo) -> tuple[str, ...]:
-    """Return the table cells for a lease."""
     if lease.ending:
         state = "ending"
     elif lease.private:

@@ -21,7 +21,10 @@ from kvorum_cli.settings import Settings, open_client
 T = TypeVar("T")
 
 Progress = Callable[[str, float, int, float], None]
-"""Receives the phase, its completed fraction, the operations so far, and their rate per second."""
+"""Receives the phase, its completed fraction, the operations so far, and their rate per second.
+
+An empty phase means that the benchmark has ended.
+"""
 
 KEY_PREFIX = b"kvorum-bench/"
 GET_SHARES = {"put": 0.0, "mixed": 0.5, "get": 1.0}
@@ -43,6 +46,7 @@ class Plan:
     value_bytes: int
     keys: int
     keep: bool = False
+    """Whether to leave the keys in the cluster afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +56,9 @@ class Report:
     plan: Plan
     seconds: float
     latencies_us: Counter[int]
+    """The number of successful operations with each latency."""
     failures: Counter[str]
+    """The number of failed operations, by the name of the exception class."""
 
     @classmethod
     def of(cls, plan: Plan, seconds: float, samples: Samples) -> Report:
@@ -66,7 +72,6 @@ class Report:
 
     @property
     def failures_total(self) -> int:
-        """The number of failed operations."""
         return self.failures.total()
 
     @property

@@ -69,8 +69,9 @@ def lock(
     Waiters acquire the lock in order of arrival. Waits for at most --timeout if given, and
     exits with 3 if the lock was not acquired. Otherwise exits with the code of COMMAND.
 
-    When COMMAND exits, its background processes get five more seconds under the lock. Any that
-    remain are reported and terminated, and the lock is released.
+    When COMMAND exits, its background processes get five more seconds under the lock, or unlimited
+    time with --wait-children. Any that remain are reported and terminated, and the lock is
+    released.
 
     If the lock cannot be renewed, COMMAND gets SIGTERM five seconds before the lock expires, or a
     quarter of --ttl if that is less. SIGKILL follows before another client can acquire the lock.
@@ -102,7 +103,11 @@ def lock(
 
 @asynccontextmanager
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
-    """Hold `wanted` during the block. Raise Stop if it is busy and `wait` is false or times out."""
+    """Hold `wanted` during the block. `title` describes the lock in messages.
+
+    Raise Stop if the lock is busy and `wait` is false, if the wait times out, or if the release
+    finds that another client has broken the lock.
+    """
 
     async def report_holder() -> None:
         await asyncio.sleep(QUIET_SECONDS)
@@ -135,7 +140,7 @@ async def _holder(lock: Lock) -> str:
 
 
 def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    """Return the variables for a command: the fences of `held`, and the cluster's settings."""
+    """Return a command's variables: the fencing token, the fences and the cluster's settings."""
     return {TOKEN_VARIABLE: str(held.token), **fence_variables(held.fence), **where.variables}
 
 

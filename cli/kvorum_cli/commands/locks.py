@@ -54,7 +54,8 @@ def list_locks(name: str | None) -> None:
 def break_lock(name: str, token: int) -> None:
     """Release the holder that was listed with TOKEN.
 
-    Exits with 1 if it no longer holds NAME.
+    TOKEN is the fencing token that 'kvorum locks list' shows. Exits with 1 if no holder of NAME has
+    that token.
     """
     broken = call(lambda client: client.break_lock(name_of(name), token), name)
     if broken is None:

@@ -137,8 +137,8 @@ def _json_members(membership: Membership, views: list[MemberView]) -> dict[str, 
 def add(name: str, address: str, learner: bool, wait: bool) -> None:
     """Add a node and print the command that starts it.
 
-    HOST:PORT is the address that the other nodes use to reach it. The node becomes a voter once it
-    has caught up.
+    HOST:PORT is the address that the other nodes use to reach the new node. Without --learner, the
+    node becomes a voter once it has caught up.
     """
     _check_address(address)
 
@@ -498,7 +498,6 @@ class ProgressLine:
         self._shown = ""
 
     def show(self, text: str) -> None:
-        """Display `text` as the progress line, unless it is already displayed."""
         if text == self._shown:
             return
         if sys.stderr.isatty():
@@ -509,7 +508,7 @@ class ProgressLine:
         self._shown = text
 
     def end(self, text: str) -> None:
-        """Erase the progress line and print the final `text`, if any."""
+        """Erase the progress line and print the final `text`, unless the output is JSON."""
         if self._shown and sys.stderr.isatty():
             sys.stderr.write("\r\x1b[K")
         if text and not settings().json:

@@ -1,4 +1,4 @@
-"""The progress bar of the commands that read or write large files."""
+"""The progress bar of the commands that process large files or many keys."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ Show = Callable[[str, int, int | None], None]
 @contextlib.contextmanager
 def progress_bar(activity: str, *, hidden: bool = False, in_bytes: bool = True) -> Iterator[Show]:
     """Show a progress bar on standard error, unless it is not a terminal, the output format is
-    JSON, or `hidden` is set.
+    JSON, or `hidden` is set. The amounts are shown as sizes with `in_bytes`, and otherwise as
+    counts.
     """
     if hidden or not sys.stderr.isatty() or settings().json:
         yield lambda words, done_bytes, total_bytes: None

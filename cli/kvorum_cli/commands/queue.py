@@ -1,9 +1,9 @@
 """``kvorum queue``: work queues for shell scripts.
 
 A worker holds a job until it has finished, and then the job is deleted. If the work fails or the
-worker crashes, the job returns to its original position, so each job is processed at least once.
-The worker command is supervised as in ``kvorum lock``: it is stopped before the job can be
-redelivered.
+worker crashes, the job is delivered again, so each job is processed at least once.
+``--deliveries-max`` limits the attempts. The worker command is supervised as in ``kvorum lock``: it
+is stopped before the job can be redelivered.
 """
 
 from __future__ import annotations
@@ -123,8 +123,9 @@ def pop(
     """Process the next job of a queue with COMMAND.
 
     COMMAND reads the job from standard input. If COMMAND fails, the job returns to its original
-    position. Without COMMAND, the job is printed and marked as done. Waits for a job, for at most
-    --timeout if given, and exits with 1 if none arrives.
+    position in the queue, unless --retry-delay or --deliveries-max applies. Without COMMAND, the
+    job is printed and marked as done. Waits for a job, for at most --timeout if given, and exits
+    with 1 if none arrives.
 
     COMMAND receives the job ID in KVORUM_JOB and the delivery count in KVORUM_DELIVERIES. A count
     above 1 means that an earlier attempt failed.
@@ -202,7 +203,10 @@ def _print(job: Job) -> None:
 @queue.command(cls=Command, examples="kvorum queue size mail")
 @click.argument("name")
 def size(name: str) -> None:
-    """Print the number of unfinished jobs in a queue."""
+    """Print the number of unfinished jobs in a queue.
+
+    Running and delayed jobs are counted, but failed jobs are not.
+    """
     count = call(lambda client: client.queue(name_of(name)).size(), name)
     if settings().json:
         write_json({"size": count})

@@ -48,7 +48,7 @@ class Options:
 
     file: Path
     stream: BinaryIO | None = None
-    """The seekable contents of `file`, if a subprocess cannot open `file` by name."""
+    """The backup as a seekable stream, if `file` is an archive or a subprocess cannot open it."""
     partitions: int | None = None
     replicas: int | None = None
     revision_bump: int | None = None
@@ -58,6 +58,7 @@ class Options:
     write_quorum: int | None = None
     without_users: bool = False
     limits: tuple[str, ...] = ()
+    """The cluster limits to raise, each as NAME=VALUE."""
 
     @property
     def size_bytes(self) -> int:
@@ -69,6 +70,7 @@ class Restored:
     """The result of a restore. `revisions` maps each group to its revision."""
 
     names: tuple[str, ...]
+    """The names of the restored nodes."""
     cluster_id: str
     items: int
     revisions: dict[int, int]

@@ -34,7 +34,7 @@ from kvorum_cli.views.output import (
 
 PREVIEW_KEYS_MAX = 40
 DIFF_LINES_MAX = 2000
-"""Longer values are not compared, because the time grows quadratically."""
+"""Values with more lines are not diffed, because the time grows quadratically."""
 
 
 @click.command(
@@ -83,9 +83,10 @@ def revert(
 ) -> None:
     """Return KEY, or a prefix, to an earlier state.
 
-    Shows the keys to delete, restore and change, and asks for confirmation. A key that changes
-    after the preview is not overwritten; without --skip-conflicts, the exit code is then 3. GLOB
-    must match the whole key. TIME is, for example, '10m ago', 'yesterday 17:00' or ISO 8601.
+    Shows the keys to delete (created since then), restore (deleted since then) and change, and asks
+    for confirmation. A key that changes after the preview is not overwritten; without
+    --skip-conflicts, the exit code is then 3. GLOB must match the whole key. TIME is, for example,
+    '10m ago', 'yesterday 17:00' or ISO 8601.
     """
     ranges = [key is not None, prefix is not None, everything].count(True)
     if ranges > 1 or not (ranges or match):  # --match alone implies a prefix
@@ -135,7 +136,9 @@ def revert(
 def _backup_source(
     source: str | None, to: int | datetime | None, before: int | datetime | None
 ) -> Iterator[str | BinaryIO | None]:
-    """Validate the target, and yield the archive or the open backup that holds it, if any."""
+    """Validate the options that select the earlier state. Yield the location of the archive, the
+    open backup file, or None if the state comes from the cluster's history.
+    """
     points = [point for point in (to, before) if point is not None]
     if source is not None and is_archive(source):
         # Require a time, because the latest state of an archive usually includes the mistake that
@@ -147,7 +150,7 @@ def _backup_source(
                 problem += revision_hint(point)
             raise click.UsageError(problem)
         yield source
-    elif len(points) != (1 if source is None else 0):  # a single backup is itself the target
+    elif len(points) != (1 if source is None else 0):  # a backup file has only one state
         hint = f"; {source} is not an archive" if source else ""
         raise click.UsageError(f"give either --to, --before or --from-backup{hint}")
     else:

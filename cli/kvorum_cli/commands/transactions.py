@@ -56,7 +56,6 @@ def list_transactions() -> None:
 
 
 def transaction_row(info: TransactionInfo) -> tuple[str, ...]:
-    """Return the table cells for a transaction."""
     groups = " ".join(map(str, info.groups))
     shown = info.id[:SHOWN_ID_LENGTH]
     return shown, info.outcome, f"{info.age:.1f} s", str(info.locks), groups, next_step(info)

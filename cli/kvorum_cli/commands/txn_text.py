@@ -141,7 +141,9 @@ class _Draft:
 
     line: int
     heading: str = ""
+    """The heading of the current section, or "" before the first one."""
     seen: list[str] = field(default_factory=list)
+    """The headings that have appeared so far."""
     when: list[Compare] = field(default_factory=list)
     then: list[Operation] = field(default_factory=list)
     otherwise: list[Operation] = field(default_factory=list)

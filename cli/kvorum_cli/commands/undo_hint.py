@@ -12,6 +12,7 @@ from kvorum_cli.views.output import as_typed, write_note
 from kvorum_proto.times import MICROSECOND
 
 CONNECTION = ("endpoints", "transport", *TLS_VARIABLES, "user", "password_file", "namespace")
+"""The global options that the printed command repeats, so that it reaches the same keys."""
 
 
 @dataclass(slots=True)
@@ -20,6 +21,7 @@ class UndoHint:
 
     prefix: bytes
     options: tuple[str, ...] = ()
+    """Additional arguments for ``kvorum revert``."""
     is_wider: bool = False
     """Whether the revert also selects keys that the change did not."""
     is_inexact: bool = False
@@ -32,7 +34,7 @@ class UndoHint:
     """Whether the cluster records removed TTLs, so that the revert can use ``--with-ttl``."""
 
     async def prepare(self, client: AsyncClient) -> None:
-        """Record the state before the change."""
+        """Set `point` and `restores_ttls`. Call this before the change."""
         # `restore_point` needs read permission, feature level 6 and correct clocks. The change does
         # not, so it continues without a hint.
         with suppress(InvalidRequest, PermissionDenied):

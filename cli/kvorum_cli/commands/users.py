@@ -195,7 +195,7 @@ def _permission_options(of_users: str) -> Callable[[Callable[..., None]], Callab
     options = (
         click.argument("name", metavar="ROLE"),
         click.argument("key", required=False),
-        click.option("--prefix", help="All keys and names with this prefix."),
+        click.option("--prefix", help="All keys, locks and queues with this prefix."),
         click.option("--start", metavar="KEY", help="All keys from this key on."),
         click.option("--end", metavar="KEY", help="All keys before this key."),
         click.option("--everything", is_flag=True, help="All keys."),
@@ -233,8 +233,8 @@ def _permission_options(of_users: str) -> Callable[[Callable[..., None]], Callab
 def grant(name: str, **options: Any) -> None:
     """Grant permissions to a role, or assign it to users.
 
-    Locks, queues and other recipes are authorized by name: the prefix 'billing/' covers the lock
-    'billing/nightly'.
+    Locks, elections and queues are authorized by name, like keys: the prefix 'billing/' covers the
+    lock 'billing/nightly'.
     """
     permissions = _permission_arguments(**options)
     call(lambda client: client.grant(name, **permissions), name)
@@ -402,7 +402,9 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Raise Stop if enabling auth is unsafe, for example because it would lock the user out."""
+    """Raise Stop if enabling auth would lock the user out. With `admin`, also raise Stop if other
+    users would gain permissions, or if `_check_nodes` fails.
+    """
     accounts = await client.accounts()
     if admin is not None:
         # --admin grants all permissions to the role "admin", which other users may already have.

@@ -3,8 +3,8 @@
 Each line is flushed immediately. If the reader of the pipe exits, the watch ends without waiting
 for the next change. With ``--exec``, commands run sequentially and later changes are queued.
 
-The SDK provides the delivery guarantee: each change arrives once and in order, even across node
-failures.
+The SDK provides the delivery guarantee: each change arrives once, and in order within its
+partition, even across node failures.
 """
 
 from __future__ import annotations
