@@ -74,7 +74,6 @@ class Certificate:
 
     @classmethod
     def of(cls, certificate: x509.Certificate) -> Certificate:
-        """Extract the fields from an X.509 certificate."""
         names = _alternative_names(certificate)
         node = next((name for name in names if name.endswith(NODE_SUFFIX)), "")
         common_name = _common_name(certificate.subject)
@@ -107,7 +106,6 @@ class Files:
 
     @property
     def certificate(self) -> Path:
-        """The certificate file, which is public."""
         return self.directory / f"{self.stem}.pem"
 
     @property
@@ -430,7 +428,6 @@ def _certificate_in(path: Path) -> Certificate | None:
 
 
 def day(time: datetime) -> str:
-    """Format a date as YYYY-MM-DD."""
     return time.strftime("%Y-%m-%d")
 
 

@@ -57,7 +57,7 @@ T = TypeVar("T")
 
 INT64_MAX = (1 << 63) - 1
 DATA_DEFAULT = "./kvorum-data"
-"""The default data directory of ``kvorum up`` and ``kvorum down``."""
+"""The default data directory of a local cluster."""
 CERTIFICATES_DEFAULT = "./kvorum-certs"
 """The default directory in which ``kvorum cert`` stores the CA and the certificates it issues."""
 CA_DAYS_DEFAULT = 3650
@@ -104,7 +104,6 @@ class Settings:
 
     @property
     def json(self) -> bool:
-        """Whether the output format is JSON."""
         return self.output == "json"
 
     @property
@@ -385,7 +384,7 @@ def _namespace_option() -> click.Parameter:
         metavar="NAME",
         expose_value=False,
         callback=_remember("namespace"),
-        help=f"Prefix every key and name with NAME/; also {NAMESPACE_VARIABLE}. [none]",
+        help=f"Prefix all keys, locks and queues with NAME/; also {NAMESPACE_VARIABLE}. [none]",
     )
 
 
@@ -426,7 +425,6 @@ class UserPath(click.Path):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> Any:
-        """Expand the home directory and validate the path."""
         if value == STANDARD_INPUT:
             if self.allow_dash:
                 return Path(value)
@@ -450,7 +448,6 @@ class Number(_IntegerType):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> int:
-        """Parse the integer and check its bounds."""
         try:
             number = int(value)
         except ValueError:
@@ -475,7 +472,6 @@ class Size(Number):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> int:
-        """Parse the size and check its bounds."""
         size = size_in_bytes(str(value))
         if size is not None and size.denominator == 1:  # a whole number of bytes
             value = size.numerator
@@ -497,7 +493,6 @@ class LeaseId(Number):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> int:
-        """Parse the id and check its bounds."""
         text = str(value).lower()
         # etcdctl prints 16 hexadecimal digits. If such an id has no letter and no leading zero, it
         # is read as decimal.
@@ -517,7 +512,6 @@ class Seconds(_FloatType):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> float:
-        """Parse the duration and check its bounds."""
         try:
             seconds = parse_seconds(str(value))
         except ValueError as error:
@@ -625,7 +619,6 @@ class CommandGroup(click.Group):
 
 
 def show_help_without_subcommand(context: click.Context) -> None:
-    """Print the group's help if no subcommand was given."""
     if context.invoked_subcommand is None:
         click.echo(context.get_help())
 

@@ -64,7 +64,7 @@ class ClusterEndpoints:
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Refresh the addresses at the start and the end of the block."""
+        """Refresh the addresses in the background now and, if that succeeds, after the block."""
         has_reached = False
 
         async def first_refresh() -> None:

@@ -45,12 +45,14 @@ BARE_PYTHON = (sys.executable, "-I", "-S")
 
 # Each share is a fraction of the lease's TTL.
 POLL_SHARE = 0.1
-"""The interval between checks of the lease."""
+"""The interval between checks of the lease; at most `POLL_SECONDS_MAX`."""
 POLL_SECONDS_MAX = 1.0
 GRACE_SHARE = 0.25
 """How long before the expiry the command gets SIGTERM; at most `watchdog.GRACE_SECONDS`."""
 SPARE_SHARE = 0.05
-"""How long before the expiry the command gets SIGKILL, which needs time to take effect."""
+"""How long before the expiry the command gets SIGKILL, which needs time to take effect; at most
+`SPARE_SECONDS_MAX`.
+"""
 SPARE_SECONDS_MAX = 1.0
 DRIFT_SHARE = 0.001
 """The margin for clock drift: a lease of 1000 seconds is assumed to expire one second early."""
@@ -107,9 +109,10 @@ async def run_while_held(
 ) -> int:
     """Run `command` inside `acquisition`, which holds the resource, and return its exit code.
 
-    `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
-    additional environment variables. `stdin` replaces the inherited standard input. With
-    `wait_children`, processes that outlive the command are awaited without a time limit.
+    `name` describes the resource in messages, and `ttl` is its lease duration in seconds.
+    `variables` returns additional environment variables. `stdin` replaces the inherited standard
+    input. With `wait_children`, processes that outlive the command are awaited without a time
+    limit.
 
     Raise Stop if the program does not exist, if the resource was lost, or if the command failed and
     `describe_failure` supplies a message.
@@ -272,8 +275,8 @@ class HeldCommand:
         return await asyncio.to_thread(watchdog.survivors, self._group, self._marker)
 
     async def _until_lost(self, held: Held) -> bool:
-        """Wait until `held` is lost or about to expire. Return whether the command or one of its
-        children may still be running.
+        """Keep extending the watchdog's deadline until `held` is lost or about to expire. Return
+        whether the command or one of its children may still be running.
         """
         while True:
             remaining = held.remaining

@@ -58,11 +58,11 @@ class Terminal:
             self.lend(group)
 
     def lend(self, group: int) -> bool:
-        """Move `group` to the foreground if this process is there. Return whether it was."""
+        """Move `group` to the foreground if this process is there. Return False otherwise."""
         return self._set_foreground(os.getpgrp(), group)
 
     def take_back(self, group: int) -> bool:
-        """Move this process to the foreground if `group` is there. Return whether it was."""
+        """Move this process to the foreground if `group` is there. Return False otherwise."""
         return self._set_foreground(group, os.getpgrp())
 
     def _set_foreground(self, owner: int, group: int) -> bool:

@@ -1,1 +1,4 @@
-"""A local cluster of node processes: its directory, certificates and supervisor."""
+"""A local cluster of node processes: its directory, certificates and supervisor.
+
+``machine`` has the checks of this machine for ``kvorum doctor``.
+"""

@@ -49,6 +49,7 @@ STOP_POLL_SECONDS = 0.05
 DNS_PORT_DISTANCE = 53
 """The offset of a node's DNS port from its main port: 7453 for 7400."""
 LOG_BYTES_MAX = 16 << 20
+"""A larger log file is renamed to ``NAME.log.old`` when its node starts."""
 LOG_TAIL_BYTES = 4096
 LOG_LINE_LENGTH_MAX = 300
 _ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
@@ -78,6 +79,7 @@ class Manifest:
     replicas: int = NODES_DEFAULT
     consensus: str = PROTOCOL_DEFAULT
     write_quorum: int = 0
+    """The number of replicas that must store a write, or 0 for a majority."""
     dns: bool = False
     """Whether the nodes serve DNS. ``kvorum up --dns`` enables this for all later runs too."""
     tls: bool = False
@@ -93,14 +95,13 @@ class Manifest:
     def initial_cluster(self) -> str:
         """The value of the server's ``--initial-cluster`` option: the nodes present at bootstrap.
 
-        Nodes that were added later are omitted, so the value is the same on every start.
+        Nodes that were added later are omitted, so the value lists the same nodes on every start.
         """
         initial_members = (node for node in (*self.nodes, *self.lost) if not node.joined)
         return ",".join(f"{node.name}={node.address}" for node in initial_members)
 
     @property
     def endpoints(self) -> str:
-        """The comma-separated node addresses."""
         return ",".join(node.address for node in self.nodes)
 
     def with_dns(self) -> Manifest:
@@ -311,8 +312,8 @@ class LocalCluster:
         self.start(node for node in newcomers if node.name not in running)
 
     def forget(self, node: ManifestNode) -> None:
-        """Remove a former member from ``cluster.json``, and rename its data directory. Its name can
-        then be reused, unless it was an initial node.
+        """Remove a former member from the manifest's `nodes`, and rename its data directory. Its
+        name can then be reused, unless it was an initial node.
         """
         self._move_aside(node, "removed")
         if not node.joined:
@@ -430,7 +431,6 @@ class LocalCluster:
         return [node.name for node in self.manifest.nodes if node.name in left]
 
     def log_of(self, name: str) -> Path:
-        """Return the path of a node's log file."""
         return self.directory / f"{name}.log"
 
     def pid_of(self, name: str) -> int | None:

@@ -39,7 +39,6 @@ def files_of_user(cluster: Path) -> Files:
 
 
 def user_name() -> str:
-    """Return the operating system login name if it is a valid user name, otherwise "admin"."""
     try:
         name = getpass.getuser()
     except (KeyError, OSError):  # in a container, the UID may have no user name
@@ -71,7 +70,7 @@ def _is_usable(files: Files, ca: Certificate) -> bool:
 
 
 def _read(files: Files) -> Certificate | None:
-    """Return the certificate, or None if it or its key is unusable or due for renewal."""
+    """Return the certificate, or None if it is unreadable, lacks its key or is due for renewal."""
     if not files.key.exists() or not files.certificate.exists():
         return None
     try:

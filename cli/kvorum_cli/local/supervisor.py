@@ -5,8 +5,8 @@ place. Otherwise it is printed once, when the cluster is serving. In the foregro
 follows for each change of a node's role or state.
 
 The nodes started here are stopped on return, even after an exception. Only :func:`run_detached`
-leaves them running, if the cluster works at least partly. Nodes that were already running are not
-affected.
+leaves them running, if at least one node knows a leader for each of its groups. It never stops
+nodes that were already running.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ START_SECONDS_MAX = 60.0
 DOWN = "down"
 STARTING = "starting"
 RUNNING = "running"
-"""The state of a node that is up, but whose status the CLI may not read."""
+"""The state of a node that is up, but whose status the CLI has no permission to read."""
 SERVING = (HEALTHY, "catching up", RUNNING)
 STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGHUP")
 
@@ -101,7 +101,9 @@ class StatusPoller:
 
 
 def serves(views: Sequence[NodeView]) -> bool:
-    """Return whether every node is up and knows the partitions, and every group has a leader."""
+    """Return whether every node is up, has no alarm, and knows the partitions and the leaders of
+    its groups. A node in the state `RUNNING` is assumed to be serving.
+    """
     # A new node updates the partitions in its status only periodically, so it may report leaders
     # before it reports any partition.
     return all(
@@ -118,7 +120,7 @@ async def run_detached(
     """Start the `missing` nodes, release `directory_lock`, and wait until the cluster serves.
 
     Raise Stop after a failure, a timeout or a termination signal. The started nodes are then
-    stopped, unless the cluster works at least partly and no signal arrived.
+    stopped, unless a node satisfies `_has_leaders` and no signal arrived.
     """
     waiting = asyncio.current_task()
     assert waiting is not None, "a coroutine runs in a task"
@@ -174,7 +176,7 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
 def _has_leaders(view: NodeView) -> bool:
     """Return whether the node knows a leader for each of its groups. Alarms are ignored."""
     groups = view.status.groups if view.status is not None else ()
-    if view.state == RUNNING:  # the CLI may not read the status, so it cannot check
+    if view.state == RUNNING:  # without permission to read the status, the CLI cannot check
         return True
     return bool(groups) and all(group.leader for group in groups)
 
@@ -351,7 +353,7 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
 
 
 def program() -> str:
-    """Return "kvorum" for suggested commands, or the path of this script if PATH misses it."""
+    """Return "kvorum" for suggested commands, or the path of this script if it is not in PATH."""
     invoked_path = Path(sys.argv[0])
     found = shutil.which("kvorum")
     if invoked_path.name != "kvorum":

@@ -57,7 +57,6 @@ class EtcdConnection:
         """The id in the first response, or 0 until then. All later responses must have the same."""
 
     async def close(self) -> None:
-        """Close the channels to all endpoints."""
         for channel in self._channels.values():
             await channel.close(None)
 

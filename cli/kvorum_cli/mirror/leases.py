@@ -12,7 +12,8 @@ CONCURRENT_REQUESTS_MAX = 32
 
 
 class Leases:
-    """Copies the source cluster's leases to the destination cluster, with the same id and TTL.
+    """Copies the source cluster's leases to the destination cluster, with the same TTL and the id
+    that `copied_lease` returns.
 
     A background task in the task group `tasks` renews each copy until the original lease ends. The
     copy is then left to expire. It is not revoked, because other keys may be attached to it.

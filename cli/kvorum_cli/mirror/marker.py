@@ -109,7 +109,9 @@ class Markers:
         """This process's last marker in each partition, which the next txn expects."""
         self._keys = key_in_each_partition(destination, MARKER_PREFIX, scope.prefix)
         self._current = dict.fromkeys(self._keys, self._own)
-        """For each partition, the basis of the next marker."""
+        """For each partition, a marker with the latest `checked` and `own_revisions`, which the
+        next write stores.
+        """
         self.is_claimed = False
         """Whether `claim` has completed at least once in this process."""
         self.source_revision = 0

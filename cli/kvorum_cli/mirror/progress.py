@@ -18,14 +18,20 @@ class Progress:
     """The state and counters of a mirror. The field names are the keys of the JSON output."""
 
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
+    """The mirror is "waiting" between attempts, "done" after ``--once`` has completed, and
+    "stopped" after a signal.
+    """
     compared: int = 0
+    """The number of source keys that the current attempt has compared with the destination."""
     total: int = 0
     """The number of source keys with the prefix, including the excluded ones."""
     written: int = 0
     deleted: int = 0
     leases: int = 0
+    """The number of copied leases that are being renewed."""
     lag_revisions: int | None = None
     lag_seconds: float | None = None
+    """Both lag fields come from `Lag.measure`. They are None unless the mirror is following."""
 
     def __str__(self) -> str:
         counts = f"{self.written} written, {self.deleted} deleted, {self.leases} leases"
@@ -50,9 +56,10 @@ class Lag:
         self._pending.append((now, revisions))
 
     def measure(self, now: float, position: Revisions) -> tuple[int, float]:
-        """Return how far `position` is behind the source, as `(revisions, seconds)`.
+        """Return how far the mirror is behind the source, as `(revisions, seconds)`.
 
-        The seconds count from the first sample that has not been copied yet.
+        `position` has the last copied revision of each partition. The seconds count from the first
+        sample that has not been copied yet.
         """
         while self._pending and not _distance(position, self._pending[0][1]):
             self._pending.popleft()
@@ -74,7 +81,6 @@ class Display:
         self._line = ""
 
     def show(self, progress: Progress) -> None:
-        """Print `progress` to standard output."""
         line = str(progress)
         if self._as_json:
             write_json(asdict(progress))

@@ -119,8 +119,8 @@ class Runner:
         reason = ""
         while True:
             try:
-                # --overwrite applies only to the keys from before the first claim, not to later
-                # conflicts.
+                # --overwrite applies only to the keys from before the first `Markers.claim`, not to
+                # later conflicts.
                 await self._attempt(overwrite and not mirror.markers.is_claimed)
             except _Finished:
                 return

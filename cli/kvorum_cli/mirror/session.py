@@ -154,7 +154,7 @@ class Session:
                     await self._buffer.join()
 
     async def _watch_destination(self, after: Revisions) -> None:
-        """Raise Stop at the first conflict after the revisions `after`."""
+        """Pass each conflict after the revisions `after` to `_handle_foreign_change`."""
         # For each partition, the revision of its last change and the marker at that revision.
         markers: dict[int, tuple[int, Marker]] = {}
         async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:

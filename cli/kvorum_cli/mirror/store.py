@@ -24,7 +24,6 @@ class KeyState(NamedTuple):
 
     @property
     def size(self) -> int:
-        """The number of bytes in the key and the value."""
         return len(self.key) + len(self.value or b"")
 
 
@@ -112,7 +111,7 @@ class Store(Protocol):
         ...
 
     async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
-        """Return the state of `lease`, or None if it has ended."""
+        """Return the state of `lease`, or None if it has ended. Only `with_keys` fills ``keys``."""
         ...
 
     async def grant(self, lease: int, ttl: float) -> bool:

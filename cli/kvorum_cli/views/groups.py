@@ -1,7 +1,7 @@
 """Tables of consensus groups, merged from the status of each node.
 
-Only the leader knows the progress of all replicas, so each group is shown from the leader's view,
-or else from the most advanced replica's.
+Only the leader knows the progress of all replicas, so each group is shown from the view of the
+leader of its latest term, or else from that of the most advanced replica.
 
 With one partition, the table shows log details. With several, it shows each group's leader,
 replicas and maximum lag. A second table shows the membership changes in progress.
@@ -131,6 +131,7 @@ class Move:
     removed: tuple[str, ...]
     caught_up: float | None
     waiting: str
+    """The leader's description of what blocks the change, or "" if nothing does."""
 
 
 def moves(statuses: Sequence[NodeStatus]) -> list[Move]:

@@ -1,7 +1,8 @@
 """Format keys and values, which are bytes, as text or JSON.
 
-Printable text is written unchanged. On a terminal, invalid UTF-8 and control characters are
-escaped. Escaping is lossless: ``kvorum txn`` accepts the same escapes in quoted strings.
+Listings always escape invalid UTF-8, control characters and backslashes. A single value
+(`write_value`) is escaped only if it is binary and written to a terminal. Escaping is lossless:
+``kvorum txn`` accepts the same escapes in quoted strings.
 
 In JSON, bytes that are not UTF-8 are encoded as base64 and marked by an ``..._encoding`` field.
 """
@@ -94,7 +95,6 @@ def json_field(name: str, value: bytes) -> dict[str, str]:
 
 
 def json_item(item: Item, *, keys_only: bool = False) -> dict[str, object]:
-    """Return the JSON form of an item, without its value if `keys_only` is set."""
     return {
         **json_field("key", item.key),
         **({} if keys_only else json_field("value", item.value)),
@@ -124,7 +124,6 @@ def write_json(value: object) -> None:
 
 
 def write_line(line: str) -> None:
-    """Write one line to standard output."""
     sys.stdout.write(line + "\n")
 
 

@@ -176,7 +176,7 @@ def text(
     weight: int = 400,
     kind: str = "",
 ) -> str:
-    """Return an SVG text element."""
+    """Return an SVG text element. `kind` is its CSS class (see `_style`)."""
     class_attr = f' class="{kind}"' if kind else ""
     return (
         f'<text x="{x:.1f}" y="{y:.1f}"{class_attr} font-size="{size:.3g}" text-anchor="{anchor}" '

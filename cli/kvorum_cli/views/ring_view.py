@@ -22,6 +22,7 @@ class PartitionView:
     group: int
     token_first: int
     token_last: int
+    """The partition holds the keys whose hashes are from `token_first` to this value, inclusive."""
     leader: str
     replicas: tuple[str, ...]
 
@@ -41,6 +42,7 @@ class NodeShare:
     name: str
     zone: str
     weight: int
+    """The node's intended share of the replicas, relative to the other nodes."""
     replicas: int
     leaders: int
     keys: float

@@ -4,8 +4,8 @@
 several partitions, ROLE shows how many groups the node leads, COMMIT and APPLIED are sums, and TERM
 and LAG are maxima. The catalog (group 0) affects only the STATE column.
 
-On a terminal, tables are coloured and fit its width. Otherwise they are plain and never wrapped,
-for ``grep`` and ``awk``.
+On a terminal, tables fit its width. Redirected output is `PLAIN_WIDTH` columns wide, so that each
+row stays on one line for ``grep`` and ``awk``.
 """
 
 from __future__ import annotations
@@ -154,11 +154,15 @@ class MemberView:
     role: str
     state: str
     lag: int | None = None
+    """See `NodeView.lag`."""
     identity: str = ""
     supported_level: int | None = None
+    """The highest feature level that the node supports, or None if it has not joined."""
     replaces: str = ""
+    """For a node that has not joined, the name of the member that it will replace, if any."""
     zone: str = ""
     weight: int = 1
+    """The member's intended share of the replicas, relative to the other members."""
     partitions: int | None = None
     """The number of partitions for which this member is assigned as a voter.
 
@@ -224,7 +228,11 @@ def member_table(views: Iterable[MemberView]) -> Table:
 
 
 def console(color: bool | None) -> Console:
-    """Return a console for the terminal, or a very wide plain one if output is redirected."""
+    """Return a console for standard output.
+
+    `color` is ``--color`` or ``--no-color``. With None, colours are used only on a terminal, and
+    only if NO_COLOR is not set. With True, the console treats redirected output as a terminal.
+    """
     if not sys.stdout.isatty():
         return Console(
             width=PLAIN_WIDTH, force_terminal=color is True, no_color=not color, highlight=False
@@ -233,7 +241,7 @@ def console(color: bool | None) -> Console:
 
 
 def print_renderables(target: Console, *parts: RenderableType) -> None:
-    """Print tables and lines, stripping trailing spaces if output is redirected."""
+    """Print tables and lines, stripping trailing spaces unless `target` acts as a terminal."""
     if target.is_terminal:
         target.print(*parts, sep="\n")
         return
