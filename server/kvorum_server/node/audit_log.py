@@ -21,13 +21,15 @@ WAITING_MAX = 32 << 20
 """The capacity of the write queue, in characters."""
 
 TEXT_BYTES_MAX, ITEMS_MAX = 512, 10
-"""In the line of a rejected request: the size of each string as JSON, and the length of each
-list.
+"""The line of a rejected request has its strings truncated to ``TEXT_BYTES_MAX`` bytes of JSON, and
+its lists to ``ITEMS_MAX`` items.
 """
 
 
 class AuditLog:
-    """Appends to the file `path`. `failed` receives the reason when writes start to fail."""
+    """Appends to the file `path`, or to standard output if that is ``-``. `failed` receives the
+    reason when writes start to fail.
+    """
 
     def __init__(self, path: Path, node: str, failed: Callable[[str], object]) -> None:
         """Open the file and start the writer thread. Raise StorageError on failure."""
@@ -62,7 +64,9 @@ class AuditLog:
         reason: str = "",
         via: str = "",
     ) -> None:
-        """Queue one record. `via` is the address of the node that forwarded the request."""
+        """Queue one record. `act` names the action, and `about` holds its details, such as a key.
+        `via` is the address of the node that forwarded the request.
+        """
         fields = {"user": user, "address": address, "via": via, "act": act, "about": about}
         fields |= {"outcome": outcome, "reason": reason}
         # Any client can cause a rejection, even without credentials. Truncate the fields, so that

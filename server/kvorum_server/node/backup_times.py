@@ -10,13 +10,14 @@ from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.types import GroupId
 
 FUTURE_SECONDS_MAX = 3600
-"""A time further ahead of this node's clock must come from a wrong clock, and is ignored. Otherwise
-the last backup would still look recent after backups had stopped.
+"""A time that is more than this far ahead of this node's clock must come from a wrong clock, and is
+ignored. Otherwise the last backup would still look recent after backups had stopped.
 """
 
 CORRECTION_SECONDS = 60
-"""How long after a backup this node may overwrite such a time in the catalog. Without this limit,
-two nodes with different clocks could overwrite each other's times forever.
+"""How long after a backup this node may overwrite a time in the catalog that is too far in the
+future. Without this limit, two nodes with different clocks could overwrite each other's times
+forever.
 """
 
 
@@ -27,7 +28,6 @@ class BackupTimes:
         self.of: dict[GroupId, float] = {}
 
     def note(self, group: GroupId, moment: float) -> None:
-        """Record that a backup of `group` finished at `moment`."""
         self.of[group] = moment
 
     def latest(self, group: GroupId, catalog: CatalogMachine | None, now: float) -> float:

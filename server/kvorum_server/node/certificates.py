@@ -11,7 +11,9 @@ from kvorum_proto.net.tls import Tls
 
 @dataclass(frozen=True, slots=True)
 class Validity:
-    """Unix times, or 0 without a certificate. The CA is the one in the chain that expires first."""
+    """A certificate's serial number and validity period, and the period of the CA in its chain that
+    expires first. The times are Unix times, or 0 without a certificate.
+    """
 
     serial: str = ""
     begins: float = 0.0

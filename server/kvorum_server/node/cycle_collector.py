@@ -4,7 +4,7 @@ Reference counting frees most connections, but the traceback of an error can lea
 Python schedules collections by the number of objects, and a TLS connection has few objects but
 about 100 KiB of buffers. Hundreds of closed connections could therefore remain for hours.
 
-This is only a fallback: with a thousand clients, a collection can outlast an election timeout.
+Collections must stay rare, because with a thousand clients one can outlast an election timeout.
 """
 
 import gc
@@ -13,8 +13,8 @@ from collections.abc import Callable
 from weakref import WeakSet
 
 UNFREED_MIN = 32
-"""The fewest objects of closed connections that start a collection. A connection has at most
-two.
+"""The smallest size of ``Listener.unfreed`` that starts a collection. A closed connection adds at
+most two objects to that set.
 """
 
 SECONDS_PER_UNFREED = 0.000125

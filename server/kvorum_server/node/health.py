@@ -1,4 +1,6 @@
-"""The readiness checks that a node reports to probes and load balancers."""
+"""A node's readiness checks for probes and load balancers, and two inputs of its status: the
+plaintext alarm and the time for which each member has been disconnected.
+"""
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 
@@ -144,7 +146,9 @@ class Health:
         return ""
 
     def _incomplete(self) -> Iterator[str]:
-        """Yield a message for each required group whose data is missing or outdated."""
+        """Yield a message for each group that is rebuilding, and for each required group whose data
+        is missing or outdated.
+        """
         replicas = self._manager.replicas
         missing = {
             group
@@ -202,7 +206,6 @@ class Absences:
         self._started_at = now
 
     def update(self, connected: Collection[NodeId], now: float) -> None:
-        """Record that the members in `connected` were seen at `now`."""
         for identity in connected:
             self._seen_at[identity] = now
 

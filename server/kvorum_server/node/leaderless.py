@@ -6,7 +6,7 @@ from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.types import GroupId, OperatorLog
 
 GRACE_TIMEOUTS = 3
-"""How many election timeouts a group may lack a leader before a warning is logged."""
+"""How many maximum election timeouts a group may lack a leader before a warning is logged."""
 REPEAT_SECONDS = 60.0
 
 

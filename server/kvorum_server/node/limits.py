@@ -23,7 +23,7 @@ from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADER_MARGIN_BYTES = 64 * KIB
-"""The space for the headers of a message or a log entry."""
+"""The bytes reserved for the headers of a message or a log entry."""
 
 TTL_MS_MAX = 1 << 62
 """A lease's expiry is the log time plus its TTL and must fit in 63 bits, so each gets half."""
@@ -106,6 +106,7 @@ AT_MOST = (
     ),
     Bound(
         "scan_page_keys_max",
+        # The overhead of the items may fill half of a message. The rest is for keys and values.
         lambda _, largest: largest.of_clients // 2 // ITEM_BYTES,
         "a longer page does not fit in a frame",
     ),

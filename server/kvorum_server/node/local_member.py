@@ -33,7 +33,9 @@ from kvorum_server.types import Contact, NodeId
 
 
 class LocalMember:
-    """This node's address and peers. `random_bits` generates the ids of a process and a cluster."""
+    """This node's address and peers. `recovered_end` is where the log ended at startup.
+    `random_bits` generates the id of this process and that of a new cluster.
+    """
 
     def __init__(
         self,
@@ -205,7 +207,7 @@ class LocalMember:
 
     def address(self) -> str:
         """Return this node's current address for peers, which may differ from the stored one, or ""
-        if it is not a member.
+        if the node is not a member.
         """
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         return address_of_member(self._config, self._moved, known) if known else ""
@@ -246,7 +248,6 @@ class LocalMember:
 
 
 def configured_peer_addresses(config: Config) -> tuple[str, ...]:
-    """Return the configured addresses of the other nodes."""
     joins = parse_addresses(config.join)
     return joins or _others_in(_initial_cluster_of(config), config.name)
 

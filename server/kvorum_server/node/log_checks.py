@@ -42,7 +42,6 @@ class LogChecks:
         self._is_running = False
 
     def start_if_due(self, now: float) -> None:
-        """Start a check, unless none is due or one is running."""
         if self._is_running or not self._replicas:
             return
         # `kvorum verify` starts a state check in every group, so the index of one group's latest

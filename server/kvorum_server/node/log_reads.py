@@ -11,7 +11,8 @@ from kvorum_server.types import LogRead, OperatorLog
 class LogReads:
     """Queues the reads of all groups, so that they can share the read of a segment.
 
-    `run` is ``Driver.read_log``, and `post` receives an event for each finished read.
+    `run` exhausts an iterator in a thread and then calls a callback, and `post` receives an event
+    for each finished read.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
-"""Configures structured logging to standard error, as coloured text or JSON.
+"""Configures structured logging to standard error, as text or JSON.
 
 The ReplicaManager performs no I/O. It returns its state transitions as data
-(``events.Transition``), and ``NodeCore`` logs them. Nothing is logged per request. Times are UTC in
-ISO 8601.
+(``events.Transition``), and ``NodeCore`` logs them. Ordinary requests are not logged (see
+``slow_requests.py`` for slow ones). Times are UTC in ISO 8601.
 
 Each line is written together with its newline, so a killed process leaves no partial line for the
 next process to append to.

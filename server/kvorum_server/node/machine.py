@@ -10,8 +10,8 @@ STEP_SECONDS = 0.5
 class ClockSteps:
     """Counts jumps of the wall clock by comparing it with a monotonic clock.
 
-    The node does not depend on the wall clock, but certificates, logs, backups and the times of
-    revisions do.
+    Consensus and leases do not depend on the wall clock, but certificates, logs, backups and the
+    times of revisions do.
     """
 
     def __init__(self, wall: float, monotonic: float) -> None:

@@ -333,7 +333,9 @@ class Node:
             await name_server.start()
 
     def usage(self) -> dict[str, list[tuple[int, int]]]:
-        """Return the use and the limit of each pool that a limit of this node applies to."""
+        """Return the (used, limit) pairs of this node's limits, by name. A limit has several pairs
+        if it applies separately to several resources, such as client streams and HTTP calls.
+        """
         core = self.core
         limits = self.gateway.limits
         streams = [core.clients.usage, limits.scans.usage, self._api_calls.usage]
@@ -397,7 +399,9 @@ class Node:
             )
 
     def _sender_of(self, record: AuditRecord) -> tuple[str, str, str]:
-        """Return the user in the client's certificate, its address, and the forwarding node's."""
+        """Return the user name in the client's certificate, the client's address, and the address
+        of the node that forwarded the request. Each is "" if there is none.
+        """
         caller = self.core.clients.caller_of(record.connection)
         if caller is None:
             return "", "", ""
@@ -506,7 +510,8 @@ class Node:
     def _turn(self, due_at: float) -> None:
         begun_at = boot_time()
         effects = self.core.turn(begun_at, begun_at - due_at, time.time_ns() // 1000)
-        # The generator performs the effects. It yields only so that the simulator can crash.
+        # The generator performs the effects. It yields only so that the simulator can crash the
+        # node between two of them.
         for _ in self.core.perform_effects(effects):
             pass
         ended_at = boot_time()
@@ -516,7 +521,9 @@ class Node:
         self._close_revoked()
 
     def _node_using(self, serial: str) -> str:
-        """Return the name of this node or a connected peer if it uses `serial`, or else ""."""
+        """Return the name of this node or of a connected peer if its certificate has the serial
+        number `serial`, or else "".
+        """
         if serial == self.certificates.validity().serial:
             return self.config.name
         return self._peers.node_using(serial)
@@ -610,7 +617,6 @@ class Node:
 
     @property
     def uptime_seconds(self) -> float:
-        """Seconds since this node was created."""
         return time.monotonic() - self._started
 
     def recent_activity(self) -> list[Activity]:

@@ -1,8 +1,8 @@
 """The sans-I/O core of a node: processes events in batches and carries out their effects.
 
-A *turn* processes all events that have arrived since the previous turn. A turn is scheduled when
-its first event arrives, so turns get larger under load instead of more frequent. The core connects
-the ReplicaManager to the log writer, the peer and client streams, and the per-tick checks.
+A turn is scheduled when an event arrives, and processes all events that are queued by the time it
+runs. Turns therefore get larger under load instead of more frequent. The core connects the
+ReplicaManager to the log writer, the peer and client streams, and the per-tick checks.
 
 A driver supplies time, threads and connections: ``node.py`` uses asyncio, and the simulator uses
 virtual ones. Any exception from a method stops the node.
@@ -64,8 +64,9 @@ that the member can connect and show that it still uses the address.
 """
 
 HOUSEKEEPING_SECONDS = 0.9
-"""The minimum interval of the periodic work that must not depend on ``tick_ms``. It is just under
-1, so that each wake-up of an idle node runs the work.
+"""The minimum interval of the periodic work that must not depend on ``tick_ms``. By default, an
+idle node wakes up at least once per second. The interval is slightly shorter, so that two wake-ups
+a second apart both run the work.
 """
 
 HELLO_TICKS = 8
@@ -226,7 +227,9 @@ class NodeCore:
     def reclaim(
         self, revisions: dict[int, int], done: Callable[[str], None], *, rewrites: bool = True
     ) -> None:
-        """Post a ``ReclaimRequested``, and call `done` with its error message or "" at the end."""
+        """Post a ``ReclaimRequested``. When it has finished, call `done` with its error message, or
+        with "" on success.
+        """
         number = max(self._reclaims, default=0) + 1
         self._reclaims[number] = done
         self.post(ReclaimRequested(number, revisions, rewrites))
@@ -445,7 +448,7 @@ class NodeCore:
             self._usable_bytes = self.engine.usable_bytes(self.free_bytes)
 
     def _check_addresses(self) -> None:
-        """Announce a change of this node's address, and connect to the members that have moved."""
+        """Report this node's new address to the catalog, and connect to members that have moved."""
         address = self.member.address()
         if address:
             _, known = self.manager.directory.addresses()[self.manager.identity]

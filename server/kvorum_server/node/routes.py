@@ -1,7 +1,7 @@
 """Registers the node's services with the listener.
 
-One address serves gRPC, HTTP and kvorum's own binary protocol (see ``transport/listener.py``).
-Handlers receive raw bytes and parse the messages themselves, so that no message is parsed twice.
+One address serves gRPC, HTTP and the frame protocol (see ``transport/listener.py``). Handlers
+receive raw bytes and parse the messages themselves, so that no message is parsed twice.
 
 The standard gRPC health and reflection services support load balancers and ``grpcurl``. Reflection
 omits the internal peer service.
@@ -82,7 +82,6 @@ def shared_handlers(
 
 
 def tls_policy_of(config: Config) -> TlsPolicy:
-    """Return the TLS policy for incoming connections."""
     return TlsPolicy(
         is_enabled=bool(config.tls_certificate),
         allows_plaintext=config.tls_plain == "accepted",
@@ -92,7 +91,9 @@ def tls_policy_of(config: Config) -> TlsPolicy:
 
 
 class Server:
-    """The listener. `handlers` serve frames and gRPC, and `grpc_methods` serve only gRPC."""
+    """The listener. `handlers` serve frames and gRPC, and `grpc_methods` serve only gRPC. `level`
+    returns the cluster's feature level, and `fail` stops the node with an error.
+    """
 
     def __init__(
         self,

@@ -6,17 +6,18 @@ vote. The corrupt database is moved to a quarantine directory and is never delet
 starts with an empty database.
 
 Each group whose log is still complete is rebuilt by replaying that log. The other groups get their
-data from peers (see ``storage/lost_state.py``). Meanwhile the node acknowledges entries and votes,
-but does not lead or serve requests, and its status shows an alarm.
+data from peers (see ``storage/lost_state.py``). Meanwhile their replicas on this node acknowledge
+entries and vote, but do not lead or serve requests, and the node's status shows an alarm.
 
 The database is corrupt if its files or rows cannot be read, if rows contradict each other, or if it
 lacks changes that the log records as flushed. A full disk or a permission error is not corruption.
-A running node that detects corruption writes a marker file and stops. The error may be transient,
-so the next start reads the whole database and keeps it if it is intact. A database whose errors
-recur is replaced without that check, if peers can rebuild it.
+A running node that detects corruption writes a marker file and stops. A read error may be
+transient, so in that case the next start reads the whole database and keeps it if it is intact. A
+database whose errors recur is replaced without that check, if peers can rebuild it.
 
 A group cannot be rebuilt if its log was compacted and it has no other voter. In that case the
-database is not replaced, and the error asks the operator to restore a backup or to salvage it.
+database is not replaced, and the error asks the operator to restore a backup or to salvage the
+readable rows (see ``offline/salvage.py``).
 """
 
 import contextlib

@@ -130,8 +130,8 @@ def _add_limits(status: StatusResponse, node: "Node") -> None:
 
 
 def cluster_usage(manager: "ReplicaManager") -> list[LimitUsage]:
-    """Return each cluster limit and its use in the fullest partition that this node leads. During a
-    raise, a partition that still has the old value takes precedence.
+    """Return each cluster limit and its use in the fullest partition that this node leads. While a
+    limit is being raised, a partition that still has the old value takes precedence.
 
     If the node leads no partition, return the catalog's limits without their use.
     """
@@ -232,13 +232,15 @@ def backup_header(manager: "ReplicaManager", version: str) -> BackupHeader | Non
 
 
 def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
-    """Return the conditions that need an operator's attention. Each clears automatically."""
+    """Return the conditions that need an operator's attention. Each disappears with its cause.
+    `joins` means that the node is configured to join a running cluster.
+    """
     found = []
     if manager.disk_full:
         found.append("disk full: writes are refused until space is free")
     if manager.fitness.is_hung:
         found.append(HUNG_DISK)
-    elif manager.fitness.cannot_vote(None):
+    elif manager.fitness.cannot_vote(None):  # None means this node
         seconds = manager.fitness.own.sync_ms / 1000
         found.append(f"disk slow: a sync of the log takes {seconds:.1f} s; use a faster disk")
     catalog = manager.directory.catalog
@@ -344,7 +346,6 @@ def _spare_voters(leader: Replica, status: Status, fitness: Fitness) -> int:
 
 
 def replica_statuses(status: Status) -> list[ReplicaStatus]:
-    """Return the role and the progress of each replica in the configuration."""
     configuration = status.configuration
     return [
         ReplicaStatus(

@@ -14,8 +14,9 @@ running. Time is therefore counted in ticks during which the node ran:
 Ticks without any work may be skipped (``skip``); the node wakes up for the first tick after them.
 Skipped ticks count normally, unless the wake-up detects a stall.
 
-A stalled leader needs no special handling: it serves no read without a new heartbeat round, and it
-steps down when it sees a higher term. This module reads no clock. All times are monotonic seconds.
+A stalled leader needs no special handling: it serves no linearizable read without a new heartbeat
+round, and it steps down when it sees a higher term. This module reads no clock. All times are
+monotonic seconds.
 """
 
 from collections import deque

@@ -1,9 +1,8 @@
-"""A thread for blocking disk calls, which keeps them off the event loop.
+"""Threads that keep blocking disk calls off the event loop.
 
-``fdatasync`` and an engine flush block on the device and release the GIL. Each has its own worker,
-which runs calls one at a time and reports results to the event loop. An exception stops the worker
-permanently, because the state of the disk is then unknown. The event loop decides what happens to
-the node.
+Log syncs, engine flushes, log reads and row reads have separate workers, so that they do not wait
+for each other. An exception stops a worker permanently, because the state of the disk is then
+unknown. The event loop decides what happens to the node.
 """
 
 import asyncio
