@@ -1,1 +1,1 @@
-"""One replica of a group: its consensus core, state machine and pending client requests."""
+"""One replica of a group: client requests, applying entries, snapshots and state checks."""

@@ -1,8 +1,8 @@
 """Defines ``ReplicaBase``, the base class that a replica exposes to its helper objects.
 
-The helper objects are ``Requests``, ``ReadQueue``, ``SnapshotTransfers`` and ``StateCheck``.
+The helper objects include ``Requests``, ``ReadQueue``, ``SnapshotTransfers`` and ``StateCheck``.
 Through this class, they can read the replica's state, use its consensus algorithm and send output,
-but they cannot reach each other.
+but the class gives them no access to each other.
 
 A ``typing.Protocol`` would also work, but calls through it are slower when compiled with mypyc.
 """
@@ -32,7 +32,7 @@ from kvorum_server.types import (
 )
 
 UNKNOWN_SENDERS_MAX = 16
-"""The number of replicas outside the configuration whose nodes are remembered."""
+"""The maximum number of replicas outside the configuration whose nodes are remembered."""
 
 
 class ReplicaBase:
@@ -102,7 +102,8 @@ class ReplicaBase:
     #   stays valid if the leader fails, and even a leader may lack one. Reads with a staleness
     #   bound require it.
     # - `is_confirmed_since` is the same proof for a fixed time, but a leader that is a quorum alone
-    #   needs no round. A node requires it before it reports a password or a denial as final.
+    #   needs no round. A node requires it before it reports the result of a password check or a
+    #   denied permission as final.
     # - `is_current` is not a proof: it trusts a leader, which may have been deposed without knowing
     #   it. It also requires leader contact, so it predicts that further changes will arrive.
     #   Watches and the expiry of the node's accounts use it, and tolerate seconds of delay.
@@ -116,7 +117,9 @@ class ReplicaBase:
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def is_confirmed_since(self, time: int) -> bool:
-        """Return whether the state provably has every write committed before `time`."""
+        """Return whether the state provably has every write committed before `time`, the node's
+        monotonic time in milliseconds.
+        """
         consensus = self.consensus
         if self.is_leader and has_quorum(consensus.log.configuration, (consensus.replica,)):
             # An applied entry of its own term follows everything that earlier leaders committed.
@@ -219,7 +222,9 @@ class ReplicaBase:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
     def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Pass `message` to the consensus core. Any other message is logged as a removal."""
+        """Pass `message` to the consensus core. If it is not a consensus message, only add the
+        event "removed" for the operator log.
+        """
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
         else:

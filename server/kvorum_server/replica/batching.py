@@ -1,9 +1,9 @@
 """Validates client commands on the leader, and batches them into log entries.
 
-The leader parses each command only once, here, and reuses the parsed object when it applies the
-entry. It normally does not need to encode the commands again either. Concatenated CommandBatch
-messages form a valid CommandBatch, so the entry is built by joining the bytes that the clients
-sent.
+The leader parses each command here, and reuses the parsed object when it applies the entry.
+Concatenated CommandBatch messages form a valid CommandBatch, so the entry is built by joining the
+bytes that the clients sent. A client's bytes are replaced only if one of its commands is changed or
+rejected, or if its batch must be split.
 
 A command is rejected with a typed error if it is malformed, exceeds a limit, or has fields that the
 cluster does not support yet. Such a command never reaches the log, where every replica would have
@@ -76,7 +76,9 @@ class Batch:
         self.clients: list[tuple[int, list[int]]] = []
         """(connection, request ids) of the senders, in the order of the commands."""
         self.replied: set[int] = set()
-        """The positions of the lease renewals that got their reply before the entry was applied."""
+        """The indexes in ``submissions`` of the lease renewals that got their reply before the
+        entry was applied.
+        """
         self.encoded: list[bytes] = []
         self.size = self.weight = 0
         """The encoded bytes and the estimated cost of the commands (see ``Batcher``)."""
@@ -250,7 +252,9 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
 
 
 def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
-    """Add the user's number and limits to each command. Return whether any was modified."""
+    """Adapt each command to its user: set the user's id and limits, and clear the lease ids and the
+    session id that the user cannot use. Return whether any command was modified.
+    """
     has_changed = False
     for submission in submissions:
         number = 0 if authorizer is None else authorizer.user_to_log(submission)
@@ -384,8 +388,8 @@ class Batcher:
         self._range_weight = config.range_keys_max
         # A command that may start a sweep needs an entry of its own.
         self._sweep_weight = max(config.range_keys_max, config.entry_commands_max)
-        # A lease with few keys needs a sweep too if they have large values that were written below
-        # feature level 6.
+        # Revoking a lease with at most this many keys needs no sweep. The size of values matters
+        # too, because a delete must read the large ones that were written below feature level 6.
         self._small_lease_keys = min(config.range_keys_max, OLD_BYTES_MAX // config.value_bytes_max)
 
     def add(self, connection: int, admitted: Admitted) -> None:
@@ -430,7 +434,7 @@ class Batcher:
             self.add(connection, Admitted([submission], [request], encoded))
 
     def _weight(self, operation: str, submission: Submission) -> int:
-        """Estimate a command's cost as the maximum number of keys that it touches; 1 for a put."""
+        """Estimate a command's cost in keys. The types that are not listed count as one key."""
         match operation:
             case "put":
                 return 1
@@ -476,7 +480,7 @@ class Batcher:
                     touched += self._range_weight
                     if operation.delete_range.atomic:
                         weight += self._sweep_weight
-        # `range_keys_max` limits the total for all ranges of a transaction, not each range.
+        # `range_keys_max` limits the total for all ranges of a txn, not each range.
         return weight + min(touched, self._range_weight)
 
     def take(self) -> list[Batch]:

@@ -1,12 +1,13 @@
 """Sends a follower the entries that the leader has compacted, from the write-ahead log on disk.
 
-Before a leader compacts entries that a follower may lack, it notes the follower's position, and the
-node retains the segments after that position. The leader sends a snapshot instead if the retained
-segments exceed their *budget* (at most ``log_retention_bytes``) or are unreadable, if its own disk
-is full, or if the follower lacks earlier entries too.
+Before a leader compacts entries that a follower may lack, it records the last entry that the
+follower is assumed to have (its *position*), and the node retains the segments with later entries.
+The leader sends a snapshot instead if the retained segments exceed their *budget* (at most
+``log_retention_bytes``) or are unreadable, if its own disk is full, or if the follower lacks
+earlier entries too.
 
-To the consensus algorithm, such a follower is in the state SNAPSHOT until it reaches the log in
-memory.
+To the consensus algorithm, such a follower is in the state SNAPSHOT (see ``consensus/progress.py``)
+until it needs only entries that the leader has in memory.
 """
 
 from collections import deque
@@ -33,7 +34,9 @@ class CatchUp:
         self.read: LogRead | None = None
         self.is_sending = False
         self.must_probe = False
-        """Whether to send an empty append, whose response shows if the follower has ``sent``."""
+        """Whether to send a *probe*: an empty append, whose response shows if the follower has
+        ``sent``.
+        """
         self.idle_ticks = 0
         """The ticks since the follower last acknowledged an entry."""
         self.exempt_ticks = 0
@@ -126,7 +129,9 @@ class CatchUps:
         return index, term
 
     def _follow(self, catch_up: CatchUp, matched: int) -> None:
-        """Move the position of a follower that has reached the log in memory."""
+        """If the follower needs no compacted entry, move its position to `matched` and stop sending
+        from the disk.
+        """
         if matched >= max(self._replica.log_start, catch_up.start[0]):
             catch_up.start = self._position(matched)
             catch_up.pause()
@@ -222,7 +227,9 @@ class CatchUps:
         self._replica.send(target, request, outbox)
 
     def tick(self, *, is_over_budget: bool) -> None:
-        """Advance the timeouts, and release the entries that are unneeded or do not fit."""
+        """Advance the timeouts, and release the entries that are unneeded, exceed the budget or
+        occupy a full disk.
+        """
         if not self._followers:
             return
         replica = self._replica

@@ -49,8 +49,8 @@ SLICES_PER_TURN: Final = 4
 
 
 WATCH_EVENTS_PER_COMMAND: Final = 4
-"""The watch events of a turn, as a multiple of ``apply_commands_max``. It exceeds 1 so that lagging
-watches can catch up.
+"""The initial ``TurnBudget.watch_effort``, as a multiple of ``apply_commands_max``. It exceeds 1 so
+that lagging watches can catch up.
 """
 
 
@@ -99,7 +99,9 @@ class TurnBudget:
         self.reply_bytes = config.turn_reply_bytes_max
         """Bytes of query results."""
         self.watch_effort = WATCH_EVENTS_PER_COMMAND * config.apply_commands_max
-        """Reading an event costs one unit. Delivering it costs more, depending on its size."""
+        """Units of work for watches. Reading an event costs one unit. Delivering it costs more,
+        depending on its size.
+        """
 
 
 class Outbox:
@@ -121,7 +123,7 @@ class Outbox:
         self.budget = TurnBudget(Config()) if budget is None else budget
         self.auditor = Auditor((), is_on=False) if auditor is None else auditor
         self.moment = moment
-        """The time of the turn in seconds, for metrics."""
+        """The monotonic time of the turn in seconds, for metrics and for the timing of scans."""
         self.arrived_at = arrived_at
         """When the turn's first event arrived, in seconds."""
         self.urgent: dict[NodeId, list[Envelope]] = {}
@@ -197,7 +199,9 @@ class Outbox:
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Copy everything into `effects`, except the records and whatever waits for their sync."""
+        """Copy the output into `effects`, except the audit records, ``records``, and the messages
+        and callbacks that wait for a sync.
+        """
         for peer, envelopes in self.urgent.items():
             effects.messages[peer] = envelopes
         for peer, envelopes in self.messages.items():

@@ -21,7 +21,7 @@ class ReadAhead:
         self.queries_left = 0
         """The number of queries that run before the prefetch is released."""
         self.has_waited = False
-        """Whether the last completed prefetch needed the disk."""
+        """Whether the latest prefetch has needed a thread to read from the disk."""
 
     def start(self, queries: list[Query]) -> None:
         """Start a prefetch for `queries`, which are the next to run."""
@@ -44,7 +44,7 @@ class ReadAhead:
         return self._prefetch is not None and self._prefetch.is_waiting()
 
     def read(self, query: Query, last_index: int) -> Result | RunningScan:
-        """Run `query` on the replica's state machine."""
+        """Call ``StateMachine.read``, with the prefetched rows if they are still valid."""
         replica = self._replica
         prefetch = self._prefetch
         if self.queries_left > 1:
@@ -59,6 +59,5 @@ class ReadAhead:
         return outcome
 
     def clear(self) -> None:
-        """Release the prefetch."""
         self._prefetch = None
         self.queries_left = 0

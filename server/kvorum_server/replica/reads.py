@@ -8,10 +8,11 @@ A linearizable query uses Raft's ReadIndex protocol (Ongaro's thesis, 6.4):
 3. The consensus algorithm reports the log index that the batch must see.
 4. The queries run once the replica has applied its log up to that index.
 
-On the leader, a query that is blocked by a transaction's lock also stays queued. The leader retries
-the query after applying the next log entry, which is faster than a retry by the client. A follower
-redirects such a query to the leader. A key whose TTL has passed blocks a query in the same way,
-with BUSY instead of LOCKED, until the key is deleted (``kv/commands/overdue.py``).
+On the leader, a query that is blocked by a transaction's lock stays queued for about
+``LOCKED_MS_MAX`` at most, unless it is a stale read. The leader retries the query after applying
+entries and at each tick, which is faster than a retry by the client. A follower redirects such a
+query to the leader. A key whose TTL has passed blocks a query in the same way, with BUSY instead of
+LOCKED, until the key is deleted (``kv/commands/overdue.py``).
 """
 
 from collections import OrderedDict, deque
@@ -190,7 +191,9 @@ class RoundRobin(Generic[Item]):
 
 
 class ReadQueue:
-    """The pending queries of one replica. `on_blocked` is called when one waits for a key."""
+    """The pending queries of one replica. `on_blocked` is called when a lock or an overdue key
+    makes a query wait.
+    """
 
     def __init__(
         self, replica: ReplicaBase, config: Config, *, on_blocked: Callable[[], None]
@@ -223,7 +226,7 @@ class ReadQueue:
         """The number of unanswered queries, in all stages."""
 
     def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
+        """Switch to `config` after a cluster limit was raised."""
         self._config = config
 
     # --- Waiting for the read index ---
@@ -303,7 +306,7 @@ class ReadQueue:
 
     @property
     def has_work(self) -> bool:
-        """Whether any query is ready to run."""
+        """Whether any query can run now, without waiting for a sweep or for the disk."""
         if self._replica.machine.unfinished:
             return False
         if self._points.is_ready and not self._points_ahead.is_waiting():
@@ -362,7 +365,7 @@ class ReadQueue:
             self._ranges.put(connection, request, read)
 
     def _advance_ranges(self, responses: "ReadResponses") -> None:
-        """Run one step of each queued range query, within the turn's budget."""
+        """Run one step of each query in ``_ranges``, within the turn's budget."""
         replica = self._replica
         budget = responses.budget
         ahead = self._ranges_ahead
@@ -595,7 +598,6 @@ class ReadResponses:
             self.kept_alive.append(connection)
 
     def add(self, connection: int, request: int, read: PendingRead, result: Result) -> None:
-        """Store the `result` of one query."""
         encoded = result.SerializeToString()
         if connection > 0:
             self._served.count_query(

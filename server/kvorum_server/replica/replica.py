@@ -162,7 +162,9 @@ class Replica(ReplicaBase):
     # --- Messages ---
 
     def step(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> None:
-        """Handle a message from `peer`, unless the configuration has its sender on another node."""
+        """Handle a message from the node `peer`. Ignore the message if the configuration places the
+        sending replica on another node.
+        """
         source = envelope.source_replica
         identity = self.consensus.configuration.identity_of(source)
         if identity is not None and identity != peer:
@@ -211,7 +213,9 @@ class Replica(ReplicaBase):
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
     def caught_up(self) -> set[ReplicaId]:
-        """On the leader, return the learners that have a state and a nearly complete log."""
+        """On the leader, return the learners that have reported an intact state and lag by at most
+        ``learner_lag_entries_max`` entries.
+        """
         status = self.consensus.status()
         # With a short log this index is 0 or less, but a learner must still have acknowledged an
         # entry.
@@ -239,7 +243,7 @@ class Replica(ReplicaBase):
         return not self.requests.has_new
 
     def drain(self, outbox: Outbox) -> None:
-        """Process one ``Ready`` of the consensus core."""
+        """Process the pending output of the consensus core (see ``consensus/ready.py``)."""
         ready = self.consensus.ready()
         for change in ready.transitions:
             details: dict[str, str | int] = {
@@ -346,7 +350,9 @@ class Replica(ReplicaBase):
             self.requests.reply_early(entry, forecast.add_entry(entry.stamp, commands), outbox)
 
     def _prefetch_next(self, outbox: Outbox) -> bool:
-        """Continue reading the rows of the next entry or step. Return whether it may run."""
+        """Continue reading the rows of the next entry, or of the next step of a sweep. Return
+        whether that entry or step may run.
+        """
         if self._next_commands is None:
             if self.machine.unfinished:
                 self._next_commands = self.machine.unfinished[:1]
@@ -445,7 +451,8 @@ class Replica(ReplicaBase):
 
     def compact_log(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
         """Discard the entries up to `checkpoint_index`. Keep some for lagging followers, unless the
-        log is close to `log_bytes_max` or has an entry that an operator made this replica skip.
+        log uses too much of `log_bytes_max` or has an entry that an operator made this replica
+        skip.
         """
         tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()
@@ -495,7 +502,8 @@ class Replica(ReplicaBase):
         """Switch to a received snapshot, whose rows must be durable in `space`.
 
         The consensus core must have accepted the snapshot. The caller must record the switch in the
-        write-ahead log, and may delete the old rows once that record is durable.
+        write-ahead log, and may delete the old rows once that record is durable. `keeps_log` means
+        that the snapshot replaces only a lost state, and not the log.
         """
         self.state_check.reset()
         self.space = space

@@ -56,8 +56,8 @@ REBUILDING: Final = error_result(
 
 FAST_COMMIT_MS: Final = 5
 FAST_COMMIT_AGE_MS: Final = 1000
-"""Commits count as fast for ``FAST_COMMIT_AGE_MS`` after one has taken at most
-``FAST_COMMIT_MS``.
+"""Commits count as fast for ``FAST_COMMIT_AGE_MS`` after one has taken at most ``FAST_COMMIT_MS``
+(see ``Requests._is_collecting``).
 """
 
 COLLECTED_COMMANDS_MAX: Final = 64
@@ -68,8 +68,8 @@ replication no longer matters.
 THIS_NODE: Final = 0
 """The connection id of the node's own commands. Client connections start at 1.
 
-Each of these commands has a *slot* instead of a request id, by which those in flight are counted.
-The slot is normally the field number of the command's type.
+Each of these commands has a *slot* instead of a request id, and the commands in flight are counted
+per slot. The slot is normally the field number of the command's type.
 """
 
 NODES: Final = -1
@@ -123,7 +123,7 @@ class Requests:
         """``finish`` commands of transactions. They wait up to one tick to share an entry."""
 
     def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
+        """Switch to `config` after a cluster limit was raised."""
         self._batcher.set_limits(config)
         self._urgent.set_limits(config)
         self.reads.set_limits(config)
@@ -134,7 +134,9 @@ class Requests:
 
     @property
     def pending_commands(self) -> int:
-        """The accepted commands without a reply, including the node's own."""
+        """The number of accepted commands that are not applied yet. This includes the node's own,
+        except those that are still in ``follow_ups``.
+        """
         return self._pending_commands
 
     # --- Admission ---
@@ -154,8 +156,8 @@ class Requests:
         connection = proposed.connection
         ids = proposed.ids
         from_node = connection == NODES
-        # The limit does not apply to lease renewals, or to requests from nodes, which release locks
-        # and so reduce the load.
+        # `pending_commands_max` does not apply to lease renewals, or to requests from nodes, which
+        # release locks and so reduce the load.
         waiting = 0 if proposed.urgent or from_node else self._pending_commands + len(ids)
         rejection = self._check_request(waiting)
         if rejection is None and isinstance(authorizer, Error):
@@ -315,7 +317,9 @@ class Requests:
         return bool(has_commands) or self.reads.has_blocked
 
     def tick(self, outbox: Outbox) -> None:
-        """Redirect overdue queries to the leader, and schedule the postponed commands."""
+        """Redirect the queries that have waited too long for this follower to catch up, and
+        schedule the postponed commands.
+        """
         for connection, request in self.reads.take_overdue():
             self._replica.reply(connection, [request], [_not_leader(self._replica)], outbox)
         self._follow_ups_are_due = bool(self.follow_ups)
@@ -369,7 +373,6 @@ class Requests:
         self._replica.reply(event.connection, ids, [result] * len(ids), outbox)
 
     def forget(self, connection: int) -> None:
-        """Drop the queries of a disconnected client."""
         self.reads.forget(connection)
 
     @property
@@ -409,8 +412,7 @@ class Requests:
         The commands are appended in this order:
 
         1. Urgent client commands (lease renewals).
-        2. Commands from ``queue_follow_up``, which continue transactions. These stay queued while
-           the log is full.
+        2. The commands in ``follow_ups``. These stay queued while the log is full.
         3. Other client commands.
         4. The node's own maintenance commands, such as lease expiry. They go last so that a lease
            survives if it is renewed just as it is due to expire.
@@ -508,7 +510,9 @@ class Requests:
         return pending.batch
 
     def reply_early(self, entry: Entry, results: list[bytes], outbox: Outbox) -> None:
-        """Send those `results` of the unapplied `entry` that are not empty."""
+        """Send the predicted `results` of the committed but unapplied `entry`. An empty result
+        means that the command gets its reply when it is applied.
+        """
         pending = self._pending.get(entry.index)
         if pending is None:
             return
@@ -611,8 +615,6 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 def _own_command(submission: Submission) -> Admitted:
     """Wrap a command that this node generated in a one-command batch, without validating it."""
-    # The command has no client and therefore no request id. Use the protobuf field number of the
-    # command's type instead, so that commands in flight can be counted by type.
     kind = Submission.DESCRIPTOR.fields_by_name[submission.WhichOneof("command") or ""].number
     return _in_slot(submission, kind)
 

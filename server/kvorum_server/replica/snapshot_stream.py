@@ -1,4 +1,4 @@
-"""Streaming of snapshots, in chunks, to a replica that has fallen behind.
+"""Streaming of snapshots, in chunks, to a replica that is new, lags or has lost its state.
 
 A snapshot consists of all rows of a replica's state at one applied index. Its chunks use the same
 peer stream as all other messages, so the simulator can delay, drop, duplicate and interrupt them.
@@ -20,7 +20,7 @@ RESEND_TICKS = 8
 """The ticks without progress after which unacknowledged data is sent again."""
 
 BYTES_PER_EXTRA_TICK = 4 * MIB
-"""A transfer's timeout grows by one tick for this many bytes, about six seconds per GiB.
+"""A transfer's timeout grows by one tick for this many bytes, about six seconds per GiB by default.
 
 A failed transfer restarts from the beginning, so a large one is worth a longer wait.
 """
@@ -45,7 +45,6 @@ def chain_checksum(checksum: int, rows: tuple[Row, ...]) -> int:
 
 
 def size_of(rows: tuple[Row, ...]) -> int:
-    """Return the total length of the keys and values in `rows`."""
     return sum(len(key) + len(value) for key, value in rows)
 
 
@@ -91,7 +90,6 @@ class SnapshotSender:
 
     @property
     def chunks_in_flight(self) -> int:
-        """The number of unacknowledged chunks."""
         return len(self._unacknowledged)
 
     @property
@@ -168,7 +166,7 @@ class SnapshotReceiver:
     """Receives the chunks of one snapshot in order. ``next_number`` is the expected chunk.
 
     The rows go to the new `space`, so the replica's state stays intact until the snapshot is
-    installed. If the transfer is interrupted, the next startup or transfer deletes them.
+    installed. They are deleted if the transfer is abandoned, or at the next startup after a crash.
     """
 
     def __init__(self, *, source: ReplicaId, chunk: SnapshotChunk, space: int) -> None:

@@ -74,7 +74,7 @@ class SnapshotTransfers:
 
     def begin(self, target: ReplicaId) -> None:
         """Schedule sending compacted entries to `target`, from the disk or else as a snapshot. Do
-        nothing if it is still receiving a snapshot.
+        nothing if `target` is still receiving a snapshot.
         """
         # Close completed transfers before checking `_senders`, because a follower that has just
         # installed a snapshot may already need a newer one.
@@ -135,7 +135,9 @@ class SnapshotTransfers:
                 replica.send(target, chunk, outbox)
 
     def needed_from(self) -> int | None:
-        """Return the lowest index after which a recovering follower needs entries, or None."""
+        """Return the lowest index after which a follower needs entries, among the followers that
+        are receiving a snapshot or compacted entries. Return None if there are none.
+        """
         # If the in-memory log exceeds its size limit, the caller compacts past this index anyway.
         # Followers then get the entries from the disk.
         snapshots = [sender.meta.index for sender in self._senders.values()]
@@ -159,7 +161,6 @@ class SnapshotTransfers:
 
     @property
     def is_sending(self) -> bool:
-        """Whether this replica is sending a snapshot to any follower."""
         return bool(self._senders)
 
     @property
@@ -218,8 +219,8 @@ class SnapshotTransfers:
         """Store the rows of a `chunk` from the current leader, and respond.
 
         The ReplicaManager installs the snapshot after the last chunk and a flush. An unfinished
-        transfer is dropped if the commit index passes its index, the leader changes, or it times
-        out.
+        transfer is abandoned if a chunk is corrupt, another transfer starts, or no chunk is
+        accepted within the timeout.
         """
         replica = self._replica
         if replica.disk_full:
@@ -321,9 +322,9 @@ class SnapshotTransfers:
             # A transfer is complete when the follower acknowledges the snapshot's last log index.
             self._finish_installed_transfers()
             for target, sender in list(self._senders.items()):
-                # After `snapshot_timeout_ticks` without progress, the leader probes the follower
-                # again and sends a new snapshot if necessary.
                 self.catch_ups.snapshot_continues(target, sender.timeout_ticks)
+                # After a timeout, the leader probes the follower again and sends a new snapshot if
+                # necessary.
                 if not sender.tick():
                     self._give_up(target)
         self.catch_ups.tick(is_over_budget=self._replica.disk_space.retains_too_much)

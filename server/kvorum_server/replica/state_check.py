@@ -60,10 +60,10 @@ class StateCheckResult:
     differing: tuple[ReplicaId, ...]
     """Replicas that differ from the majority, or all that responded if no majority agrees."""
     missing: tuple[ReplicaId, ...]
+    """Replicas whose hash has not arrived."""
 
     @property
     def differs(self) -> bool:
-        """Whether any hashes differ."""
         return bool(self.differing)
 
     def describe(self) -> str:
@@ -134,7 +134,7 @@ class StateCheck:
        and every ``state_hash_interval_ms`` if there were commands since the last check.
     2. Each replica applies the log up to that entry, takes a snapshot of its data, and then resumes
        applying. All replicas therefore hash the data at the same log index.
-    3. Each replica hashes its snapshot, a few rows per tick (see ``state_hash.py``). It sends the
+    3. Each replica hashes its snapshot, one batch per tick (see ``state_hash.py``). It sends the
        hash to the leader, several times in case a message is lost.
     4. The leader compares the hashes once it has its own and all connected members have responded
        or timed out. The hash that a majority of voters computed is considered correct.

@@ -44,8 +44,7 @@ def row_hash(key: bytes, value: bytes) -> int:
 
 
 def _marked_rows(view: RowSource, space: int) -> Iterator[tuple[bytes, bytes, bool]]:
-    """Yield a replica's storage rows as (key, value, is_shared). `is_shared` is false for a row
-    that may differ between healthy replicas, such as compacted history.
+    """Yield a replica's storage rows as (key, value, is_shared), except compacted events.
 
     Raise NewerFormat or DamagedRows if the replica's stored metadata cannot be decoded.
     """
@@ -85,8 +84,8 @@ def _is_old_value(view: RowSource, space: int, key: bytes, compacted: int) -> bo
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     """Yield the shared rows, without their space.
 
-    Omit the cleanup's cursor (the ``CLEARED`` row). At or below the compacted revision, also omit
-    the events, the past versions and their values.
+    Omit the ``CLEARED`` row, which records how much compacted history this replica has deleted. At
+    or below the compacted revision, also omit the events, the past versions and their values.
     """
     for key, value, is_shared in _marked_rows(view, space):
         if is_shared:
@@ -117,8 +116,8 @@ class StateHasher:
         self._sum = 0
 
     def advance(self, rows_max: int) -> int | None:
-        """Hash about `rows_max` rows; large rows count as several. Return the hash, or None if rows
-        remain.
+        """Hash about `rows_max` rows, or fewer if the time slice ends. Large rows count as several.
+        Return the hash, or None if rows remain.
         """
         total = self._sum
         budget = rows_max

@@ -77,7 +77,7 @@ class ServedRequests:
         results: list[bytes],
         moments: Moments,
     ) -> None:
-        """Count the commands of one client in one entry."""
+        """Count the commands of one client in one entry. `operations` has the type of each."""
         if operations.count(operations[0]) == len(operations):  # the usual case
             served = self._served(group, operations[0], submissions[0], moments)
             served.count += len(operations)
