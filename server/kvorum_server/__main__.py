@@ -83,7 +83,7 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     if reason := FileBudget.of(config).warning(config.client_calls_max):
         get_logger().warning("low open file limit", node=config.name, reason=reason)
     # After an fsync, its thread must acquire the GIL from the busy event loop. With Python's
-    # default switch interval of 5 ms, that takes 6 ms.
+    # default switch interval, the thread would wait about 5 ms each time.
     sys.setswitchinterval(config.switch_interval_us / 1_000_000)
     # With the default threshold of 700 allocations, the garbage collector would examine every
     # request in flight.

@@ -85,7 +85,9 @@ def with_raised(config: Config, limits: Mapping[str, int]) -> Config:
 
 
 def raise_problem(config: Config, limits: Mapping[str, int]) -> str | None:
-    """Return why `limits` are unsafe, or None. Only the cluster limits in `config` matter."""
+    """Return why the cluster's limits cannot be raised to `limits`, or None. Only the cluster
+    limits in `config` matter.
+    """
     for name, value in sorted(limits.items()):
         if name not in MAXIMA:
             if name in _OTHER_REMEDIES:
@@ -112,6 +114,7 @@ def raise_problem(config: Config, limits: Mapping[str, int]) -> str | None:
 def node_problem(config: Config, limits: Mapping[str, int]) -> str | None:
     """Return why `limits` conflict with the node's own options in `config`, or None."""
     page = higher_limits(config, limits).get("scan_page_bytes_max", 0)
+    # A client's queue must hold the replies of two turns. Each can exceed its limit by a page.
     outbox = 2 * (config.turn_reply_bytes_max + page)
     if page and outbox > config.client_outbox_bytes_max:
         return (
@@ -147,7 +150,9 @@ def limits_key(space: int) -> bytes:
 
 
 def decode_limits(space: int, row: bytes | None) -> StoredLimits:
-    """Return the contents of the limits row, which may be absent. Raise DamagedRows."""
+    """Return the contents of the limits row, which may be absent. Raise DamagedRows if the row is
+    invalid.
+    """
     if row is None:
         return StoredLimits()
     try:
@@ -169,7 +174,7 @@ def stored_after(before: StoredLimits, old: Config, new: Config, stamp: int) -> 
 
     The row records what has already expired under the old limits. Otherwise a longer retention
     could revive a session, report a commit whose outcome was deleted as an abort, or renumber the
-    periods under which request ids are stored.
+    periods under which request ids are stored (see ``kv/sessions/request_ids.py``).
     """
     periods, elapsed = divmod(stamp - before.request_period_start, old.request_id_retention_ms)
     return StoredLimits(

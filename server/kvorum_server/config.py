@@ -1,12 +1,10 @@
 """All options of a node, in one immutable value that is parsed and validated at startup.
 
 A field's name includes its unit. ``metadata["help"]`` is the text shown by ``kvorum-server --help``
-and in ``docs/operate/configuration.md``; a test compares the two. Each name is available as a flag
-(``--tick-ms``), an environment variable (``KVORUM_TICK_MS``) and a TOML key (``tick_ms``). Flags
-override the environment, which overrides the file.
+and in ``docs/operate/configuration.md``; a test compares the two. ``options.py`` loads the values.
 
-Limits are defined here, not in the code that enforces them, so that the simulator can shrink them
-(a batch of one command, a 4 KiB segment) to exercise rare paths.
+Most limits are defined here, not in the code that enforces them, so that the simulator can shrink
+them (a batch of one command, a 4 KiB segment) to exercise rare paths.
 """
 
 import dataclasses
@@ -572,7 +570,6 @@ class Config:
 
     @property
     def accepts_plaintext(self) -> bool:
-        """Whether the node accepts connections without TLS."""
         return not self.tls_certificate or self.tls_plain == "accepted"
 
     @property
@@ -592,15 +589,15 @@ class Config:
 
     @property
     def slow_sync_ticks(self) -> int:
-        """The duration of a sync from which a disk counts as slow."""
+        """A disk counts as slow if a sync takes at least this many ticks."""
         return max(3, self.election_ticks_min // 2)
 
     @property
     def normal_staleness_ms(self) -> int:
-        """A bound that the provable staleness of a healthy follower stays below.
+        """The staleness bound that a healthy follower can prove (see ``consensus/freshness.py``).
 
         The proof takes three heartbeats. An idle leader sends them at half the rate, so the proof
-        can take six intervals. The other two are a margin.
+        can take six heartbeat intervals. Two more are added as a margin.
         """
         return 8 * self.heartbeat_ticks * self.tick_ms
 

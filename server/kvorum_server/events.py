@@ -25,15 +25,17 @@ class Ticked:
     """The periodic timer has fired."""
 
     free_bytes: int
-    """The disk space for new data: ``unused_bytes`` minus the reserve for compactions."""
+    """The disk space for new data: ``unused_bytes`` minus the reserve for compactions, or 0 if the
+    write-ahead log cannot preallocate its segments.
+    """
     engine_is_behind: bool = False
-    """Whether the engine holds too many unflushed rows in memory."""
+    """Whether the engine's flushes or compactions lag so far that writes are rejected."""
     volume_bytes: int = 0
     """The total size of the file system that holds the data directory, or 0 if unknown."""
     retained_bytes: int = 0
     """The size of the log segments that are retained for lagging followers."""
     sync_ticks: int = 0
-    """See ``LogWriter.sync_ticks``."""
+    """The duration of the log's last sync, or of the running one if that is longer."""
     unused_bytes: int = 0
     """The free space of the file system."""
     flush_is_blocked: bool = False
@@ -153,13 +155,15 @@ class Abandoned:
 
 @dataclass(slots=True)
 class CommitReported:
-    """A replica in `term` has responded to a forwarded request with its `commit` index."""
+    """This node has forwarded a request, and the response contained the `term` and the `commit`
+    index of the replica that served it.
+    """
 
     group: GroupId
     term: int
     commit: int
     is_awaited: bool
-    """Whether a read waits for these entries to be applied."""
+    """Whether a read waits for this node to apply the entries up to ``commit``."""
 
     def __init__(self, group: GroupId, term: int, commit: int, is_awaited: bool) -> None:
         self.group = group
@@ -223,7 +227,7 @@ class RowsRead:
 
 @dataclass(frozen=True, slots=True)
 class Bootstrapped:
-    """This node, which has no data yet, has received the bootstrap record."""
+    """This node, which has no data yet, has created or received the bootstrap record."""
 
     bootstrap: Bootstrap
 
@@ -236,6 +240,7 @@ class JoinRequested:
     name: str
     address: str
     supported_level: int
+    """The highest feature level that the node's release supports."""
     zone: str = ""
     weight: int = 1
 
@@ -261,7 +266,7 @@ class ReclaimRequested:
     revisions: dict[GroupId, int]
     """For each group, the revision up to which its replica must be compacted first."""
     rewrites: bool = True
-    """Whether to return the space to the file system too."""
+    """Whether to rewrite the engine's files too, which returns the space to the file system."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -392,8 +397,8 @@ class Transition:
 
 @dataclass(slots=True)
 class Served:
-    """When requests with the same operation and arrival time reached each stage, for latency
-    metrics. Times are monotonic seconds, or 0 for a stage that does not apply.
+    """A latency sample for the requests of a group that have the same operation and arrival time.
+    Times are monotonic seconds, or 0 for a stage that does not apply.
     """
 
     group: GroupId
@@ -435,7 +440,9 @@ class Served:
 
 
 class Effects:
-    """The I/O that a node must perform after a turn, in the order of the attributes."""
+    """The I/O that a node must perform after a turn, and data for its logs and metrics.
+    ``NodeCore.perform_effects`` defines the order.
+    """
 
     def __init__(self) -> None:
         self.messages: dict[NodeId, list[Envelope]] = {}
@@ -452,7 +459,10 @@ class Effects:
         self.reads: list[DiskRead] = []
         self.log_reads: list[LogRead] = []
         self.retain_after: dict[GroupId, int] | None = None
-        """A new value for ``RetainedSegments.needed_after``, to be set before ``append``."""
+        """For each group with a lagging follower, the index after which the write-ahead log must
+        retain entries. None keeps the previous value. A new value must take effect before
+        ``append``.
+        """
         self.transitions: list[Transition] = []
         self.served: list[Served] = []
         self.audit_records: list[AuditRecord] = []

@@ -61,7 +61,6 @@ class InitialCluster:
 
     @property
     def hash(self) -> bytes:
-        """The BLAKE2b hash of ``text``."""
         return hashlib.blake2b(self.text.encode(), digest_size=HASH_BYTES).digest()
 
     @property

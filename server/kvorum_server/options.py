@@ -1,8 +1,9 @@
 """Load a Config from flags, the environment, a TOML file and defaults, in that precedence.
 
 Every field of :class:`~kvorum_server.config.Config` is a flag (``--tick-ms``), an environment
-variable (``KVORUM_TICK_MS``) and a TOML key (``tick_ms``). There are no other options and no
-aliases. An error is one line that states the source of the value, the value and what is expected.
+variable (``KVORUM_TICK_MS``) and a TOML key (``tick_ms``). The only other option is ``--config``
+(``KVORUM_CONFIG``), which names the file. An error is one line that states the source of the value,
+the value and what is expected.
 """
 
 import argparse

@@ -23,10 +23,11 @@ from kvorum_server.storage.time_slice import SLICE_SECONDS, TimeSlice
 from kvorum_server.types import DiskRead, Entry, GroupId
 
 HASH_FORMAT = 2
-"""Version of the state hash (see ``state_hash.py``). Increment it if the rows or method change.
+"""Version of the state hash (``replica/state_hash.py``). Increment it if the set of hashed rows or
+the hash function changes.
 
-Format 2 adds the value table. That table is empty below feature level 6, so the same code computes
-formats 1 and 2.
+Format 2 adds ``Table.VALUE``, which holds large values. That table is empty below feature level 6,
+so the same code computes formats 1 and 2.
 """
 
 
@@ -162,13 +163,14 @@ class StateMachine(Protocol):
     """Whether the last applied entry requests a hash of the resulting state."""
 
     unfinished: Sequence[Submission]
-    """The rest of the last applied entry (``kv/commands/sweep.py``). Until ``continue_entry`` has
-    emptied it, the state must not be read.
+    """The deletes that remain of the last applied entry (see ``kv/commands/sweep.py``). Until
+    ``continue_entry`` has run them all, the state must not be read.
     """
 
     effort: int
-    """The total work of applied commands, which limits a turn: one for each key that a range
-    visits, and one for each KiB of overwritten or deleted values.
+    """A running total of the work of applied commands, which the replica uses to limit a turn. It
+    grows by about one for each key that a range visits, and for each KiB of overwritten or deleted
+    values.
     """
 
     def admit(self, submission: Submission) -> Error | None:
@@ -180,8 +182,8 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the `submissions` that must yield to earlier requests for their
-        keys.
+        """Return the indexes of the `submissions` that must not run yet, because an earlier request
+        waits for the same keys (see ``kv/transactions/lock_queue.py``).
 
         The waiting requests are not replicated, so calling this from ``apply`` would make replicas
         diverge.

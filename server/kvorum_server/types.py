@@ -4,9 +4,9 @@ All values are immutable, except ``LogRead`` and ``DiskRead``. Times are integer
 sizes are bytes. Names follow the Raft paper (Ongaro and Ousterhout, 2014); in Multi-Paxos code, a
 ballot is a ``term`` and a slot is an ``index``.
 
-A *group* is identified by a number (0 is the catalog). A *replica* id is never reused in its group
-and is bound to one node *identity* (64 random bits). A node that loses its disk returns with a new
-identity and therefore a new replica id, so it can never vote as the old replica.
+A replica id is never reused in its group, and is bound to one node identity (``NodeId``). A node
+that loses its disk returns with a new identity and therefore a new replica id, so it can never vote
+as the old replica.
 
 The classes that every request creates have a hand-written ``__init__``, because mypyc does not
 compile generated ones. Their fields are ``Final`` instead of frozen.
@@ -104,8 +104,10 @@ class Configuration:
 
     voters: tuple[ReplicaId, ...]
     outgoing: tuple[ReplicaId, ...]
+    """In a joint configuration, the voters of the old configuration."""
     learners: tuple[ReplicaId, ...]
     members: tuple[Member, ...]
+    """The node of each voter, outgoing voter and learner."""
     next_replica: ReplicaId
     """The id for the next replica that is added."""
     version: int = 0
@@ -146,11 +148,10 @@ class Configuration:
 
     @property
     def is_joint(self) -> bool:
-        """Whether decisions need a quorum of the incoming and of the outgoing voters."""
+        """Whether decisions need a quorum of ``voters`` and a quorum of ``outgoing``."""
         return bool(self.outgoing)
 
     def all_voters(self) -> frozenset[ReplicaId]:
-        """Return the incoming and outgoing voters."""
         return frozenset(self.voters) | frozenset(self.outgoing)
 
     def replicas(self) -> Iterator[ReplicaId]:
@@ -175,7 +176,6 @@ class Configuration:
         return replica < self.next_replica and replica not in self._identities
 
     def to_proto(self) -> peer_pb2.Configuration:
-        """Convert to the protobuf message."""
         return peer_pb2.Configuration(
             voters=self.voters,
             outgoing=self.outgoing,
@@ -191,7 +191,6 @@ class Configuration:
 
     @classmethod
     def from_proto(cls, proto: peer_pb2.Configuration) -> "Configuration":
-        """Convert from the protobuf message."""
         return cls(
             tuple(proto.voters),
             tuple(proto.outgoing),
@@ -230,7 +229,7 @@ class PreVoteRequest:
     """Checks, without changing the receiver, whether it would vote in ``term`` (Ongaro's thesis,
     9.6).
 
-    As in VoteRequest, ``commit`` is the sender's commit index with Multi-Paxos, and 0 with Raft.
+    ``commit`` is the sender's commit index with Multi-Paxos, and 0 with Raft.
     """
 
     term: int
@@ -255,6 +254,7 @@ class VoteRequest:
 
     ``transfer`` is true if the leader requested this election to transfer its leadership. A voter
     may then grant its vote even though it has had recent contact with that leader.
+    ``connection_lost`` and ``commit`` are as in PreVoteRequest.
     """
 
     term: int
@@ -279,8 +279,8 @@ class VoteResponse:
 
 @dataclass(frozen=True, slots=True)
 class LogRequest:
-    """Fetches the entries that a Multi-Paxos candidate, elected in ``term``, lacks from a voter.
-    (``last_index``, ``last_term``) is the last position at which the logs may match.
+    """A Multi-Paxos candidate that was elected in ``term`` requests its missing entries from a
+    voter. (``last_index``, ``last_term``) is the last entry at which the logs may match.
     """
 
     term: int
@@ -332,7 +332,7 @@ class AppendResponse:
 
     If accepted, the log up to ``matched_index`` is durable and matches the log of the leader of
     ``term``. If rejected, ``refused_index`` is the request's ``previous_index``, and
-    (``hint_index``, ``hint_term``) estimates the last position at which the logs match.
+    (``hint_index``, ``hint_term``) estimates the last entry at which the logs match.
     """
 
     term: Final[int]
@@ -364,6 +364,7 @@ class ReadRound:
     """Identifies one round of heartbeats that confirms leadership, even across restarts."""
 
     boot: int = 0
+    """The number of times that the node has started on its data directory."""
     counter: int = 0
 
 
@@ -375,8 +376,8 @@ class HeartbeatRequest:
     """A heartbeat from the leader of ``term``.
 
     ``echo`` is the ``sent_at`` of an earlier HeartbeatResponse, or 0. It proves that the heartbeat
-    was sent after that response, which bounds the follower's staleness. Release 0.1 sends 0 as
-    ``log_time``.
+    was sent after that response, which bounds the follower's staleness. ``disk_full`` and
+    ``log_time`` are the leader's. Release 0.1 sends 0 as ``log_time``.
     """
 
     term: Final[int]
@@ -443,7 +444,7 @@ class Committed:
 
 @dataclass(slots=True, unsafe_hash=True)
 class ReadIndexRequest:
-    """A follower's request for a read index. (``boot``, ``counter``) is its id."""
+    """A follower's request for a read index. Its id is (``boot``, ``counter``), as in ReadRound."""
 
     term: Final[int]
     boot: Final[int]
@@ -480,14 +481,16 @@ class TimeoutNow:
 
 @dataclass(frozen=True, slots=True)
 class LeaderStepDown:
-    """The leader is shutting down, so followers need not wait for their election timeout."""
+    """The leader has stepped down, so followers need not wait for their election timeout."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """One part of a snapshot. Keys omit the space. ``checksum`` covers earlier chunks too."""
+    """The chunk ``number``, counted from 0, of the snapshot transfer with the id ``transfer``. The
+    keys in ``rows`` omit their space prefix. ``checksum`` covers earlier chunks too.
+    """
 
     term: int
     transfer: int
@@ -543,7 +546,7 @@ class SnapshotWanted:
 class GroupCall:
     """A node's own command, as a CommandBatch, for the leader of a group (see
     ``multigroup/group_requests.py``). It is addressed to a node, so its envelope has no replica
-    ids.
+    ids. The GroupAnswer repeats ``number``.
     """
 
     number: int
@@ -563,13 +566,17 @@ class FitnessReport:
     """How well the sending node can lead (see ``multigroup/fitness.py``)."""
 
     sync_ms: Final[int]
+    """How long a sync of the node's log currently takes."""
     is_slow: Final[bool]
+    """Whether that duration has reached ``Config.slow_sync_ticks``."""
     lacks_accounts: Final[bool]
-    """Whether the node will soon reject requests, because its accounts are becoming stale."""
+    """Whether the node will soon reject requests, because its copy of the users and roles is
+    becoming stale.
+    """
     links: Final[tuple[NodeId, ...]]
     """The peers from which the node receives reports."""
     valid_ms: Final[int]
-    """The time after which the link counts as broken, unless another report arrives."""
+    """The time after which the sender counts as unreachable, unless another report arrives."""
 
     def __init__(
         self,
