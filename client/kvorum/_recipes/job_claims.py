@@ -264,7 +264,8 @@ class Claims:
         keys = self._keys
         txn.compares.add(key=keys.job + job, relation=wire.Compare.GREATER, version=0)
         txn.compares.add(key=keys.held + job, version=0)
-        txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=1))
+        increment = txn.success.add().increment
+        increment.key, increment.by = keys.deliveries + job, 1
         txn.success.add().range.key = keys.payload + job
 
     def _taken(self, contender: Contender, token: int, results: Sequence[Result]) -> Taken:

@@ -15,7 +15,7 @@ from kvorum._core.results import TXN
 from kvorum._errors import DeadlineExceeded, InvalidRequest, KvorumError, UnknownOutcome
 from kvorum._interrupts import is_from_signal_handler
 from kvorum._io.tracing import traced
-from kvorum._operations import Delete, Field, Increment, Operation, Txn, as_timeout, write_txn
+from kvorum._operations import Delete, Increment, Operation, as_timeout, write_operation
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.job_claims import Claims, Taken
 from kvorum._recipes.job_keys import Keys
@@ -119,7 +119,7 @@ class Deliveries:
 
     async def finish(self, taken: Taken) -> bool:
         """Delete a completed job. Return False, and delete nothing, if its claim has been lost."""
-        *stored, _claim = self.keys.of_running(taken.job)  # the claim is deleted with its lease
+        *stored, _claim = taken.completion.keys  # the claim is deleted with its lease
         # Keep trying while the lease lasts, because a failure causes another delivery.
         seconds = max(taken.contender.remaining, self.client.caller.seconds(None))
         return await self._end(taken, [Delete(key) for key in stored], seconds)
@@ -165,10 +165,11 @@ class Deliveries:
         it was.
         """
         kept_lease = taken.contender.kept_lease
-        is_claimed = Field("lease", self.keys.held + taken.job) == kept_lease.lease
         batch = CommandBatch()
         txn = batch.submissions.add().txn
-        write_txn(txn, Txn(when=[is_claimed], then=changes))
+        txn.compares.add(key=self.keys.held + taken.job, lease=kept_lease.lease)
+        for change in changes:
+            write_operation(txn.success.add(), change)
         txn.success.add().lease_revoke.lease = kept_lease.lease
         response = await self.client.caller.command_on(self.keys.job, batch, TXN, timeout)
         if response.succeeded:

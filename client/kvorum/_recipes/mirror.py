@@ -10,13 +10,12 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 from typing import Any
 
-from kvorum._core import scan as _scan
 from kvorum._core.results import RANGE
 from kvorum._errors import Compacted, DeadlineExceeded, Unavailable
 from kvorum._kv.watch import Watch
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
-from kvorum._types import Duration, ScanResult
+from kvorum._types import Duration
 from kvorum_proto.command_pb2 import Query
 
 PAUSE_SECONDS = 0.05
@@ -53,22 +52,24 @@ async def _read(
     ignores_locks: bool,
 ) -> Mirror:
     caller = client.caller
+    route = caller.route(await caller.table("scan", timeout), prefix)
     mirror = Mirror()
-
-    async def read_page(group: int, query: Query) -> ScanResult:
-        page = await caller.query(caller.dispatcher.route(group), query, RANGE, timeout)
-        if not mirror.revision:
-            mirror.revision = page.revision
-        return page
-
-    table = await caller.table("scan", timeout)
-    query = Query()
-    query.range.key, query.range.range_end = prefix, prefix_end(prefix)
-    query.range.limit = limit
-    query.range.ignores_locks = ignores_locks
-    async for item in _scan.items(read_page, (table.group_of(prefix),), query, limit):
-        mirror[item.key] = item.value
-    return mirror
+    start: bytes = prefix
+    while True:
+        query = Query()
+        read = query.range
+        read.key, read.range_end = start, prefix_end(prefix)
+        read.revision = mirror.revision
+        read.limit = limit - len(mirror) if limit else 0
+        read.ignores_locks = ignores_locks
+        read.allows_short_page = True
+        page = await caller.query(route, query, RANGE, timeout)
+        mirror.revision = mirror.revision or page.revision
+        for item in page.items:
+            mirror[item.key] = item.value
+        if not page.more or 0 < limit <= len(mirror):
+            return mirror
+        start = page.next_key
 
 
 async def mirrored(

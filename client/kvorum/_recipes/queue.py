@@ -9,6 +9,7 @@ from functools import partial
 
 from kvorum._blocking import Blocking, blocking, factory, iterating
 from kvorum._core.results import TXN
+from kvorum._core.route import Route
 from kvorum._core.scan import Paged
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Pending
@@ -88,8 +89,14 @@ class Queue:
             async with reports.take() as job:
                 assert job.id == job_id
         """
-        (identity,) = await self.put_many([value], delay=delay, timeout=timeout)
-        return identity
+        content = as_bytes(value, "value")
+        caller = self._client.caller
+        due_ms = await self._due_ms(delay, timeout)
+        route = caller.route(await caller.table("put", timeout), self._keys.job)
+        response = await caller.finish(self._start_put(route, due_ms, timeout, content))
+        if due_ms is not None:
+            Schedule.of(self._client, self._keys).invalidate()
+        return response.revision
 
     async def put_many(
         self, values: Iterable[Bytes], *, delay: Duration = 0, timeout: Duration | None = None
@@ -118,24 +125,27 @@ class Queue:
         caller = self._client.caller
         warn_if_string(values, "values")
         contents = [as_bytes(value, "value") for value in values]
-        due_ms = None
-        if delay_ms := as_delay_ms(delay):
-            due_ms = await self._now_ms(timeout) + delay_ms
-        table = await caller.table("put", timeout)
-        route = caller.dispatcher.route(table.group_of(self._keys.job))
-
-        def start(content: bytes) -> Pending[TxnResult]:
-            batch = CommandBatch()
-            txn = batch.submissions.add().txn
-            for put in self._keys.appends(content, due_ms):
-                txn.success.add(put=put)
-            return caller.start_command(route, batch, TXN, timeout)
-
+        due_ms = await self._due_ms(delay, timeout)
+        route = caller.route(await caller.table("put", timeout), self._keys.job)
+        start = partial(self._start_put, route, due_ms, timeout)
         responses = await caller.finish_each(start, contents)
         if due_ms is not None:
             Schedule.of(self._client, self._keys).invalidate()
-        # A sequential put appends its revision to the key, so that revision is the job's id.
         return [response.revision for response in responses]
+
+    async def _due_ms(self, delay: Duration, timeout: Duration | None) -> int | None:
+        delay_ms = as_delay_ms(delay)
+        return await self._now_ms(timeout) + delay_ms if delay_ms else None
+
+    def _start_put(
+        self, route: Route, due_ms: int | None, timeout: Duration | None, content: bytes
+    ) -> Pending[TxnResult]:
+        """Start the txn that adds a job. Its revision becomes the job's id."""
+        batch = CommandBatch()
+        txn = batch.submissions.add().txn
+        for put in self._keys.appends(content, due_ms):
+            txn.success.add(put=put)
+        return self._client.caller.start_command(route, batch, TXN, timeout)
 
     def take(self, *, timeout: Duration | None = None) -> Job:
         """Return a context manager that waits for the next job and claims it on entry.
