@@ -50,6 +50,8 @@ def authorize_command(
             return None  # only the owner knows the 128-bit random transaction id
         case "session_open" | "session_close":
             return None
+        case "lease_keep_alive":
+            return None  # `Authorizer.mask_forbidden_leases` has checked each lease
         case "compact":
             compact = submission.compact
             # etcd's Defragment sends this form of the command, which needs only the capability
@@ -199,7 +201,10 @@ def _check_operation(
         case "lease_grant":
             return None if permissions.writes else _denied("none of your roles may write anything")
         case "lease_keep_alive":
-            return None  # `Authorizer.mask_forbidden_leases` has checked each lease
+            leases = set(step.lease_keep_alive.leases)
+            if all(may_renew(permissions, lease, lease_keys) for lease in leases):
+                return None
+            return _denied("none of your roles may write all keys of a lease that this txn renews")
         case "lease_revoke":
             if not permissions.writes:
                 return _denied("none of your roles may write anything")

@@ -330,8 +330,12 @@ def test_lease_is_not_renewed_without_permission_for_its_keys(node: Guarded) -> 
     assert not node.do(attach, BOB).code
     renewal = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
     assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [60_000, 60_000]
+    in_txn = wire.Submission()
+    in_txn.txn.success.add().txn.success.add().lease_keep_alive.leases.extend(leases)
+    assert not node.do(in_txn, BOB).code
     node.change_role("team-a", revoked=[PREFIX_A_GRANT], granted=[wire.Grant(key=b"b", write=True)])
     assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [0, 60_000]
+    assert node.do(in_txn, BOB).code == wire.PERMISSION_DENIED
 
 
 def test_lease_grant_requires_some_write_permission(node: Guarded) -> None:
