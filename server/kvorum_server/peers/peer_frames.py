@@ -8,7 +8,14 @@ from typing import Final
 
 from kvorum_server.peers.codec import encode_frame
 from kvorum_server.replica.outbox import URGENT
-from kvorum_server.types import AppendRequest, Envelope, SnapshotChunk
+from kvorum_server.types import (
+    AppendRequest,
+    Envelope,
+    GroupAnswer,
+    GroupCall,
+    LogResponse,
+    SnapshotChunk,
+)
 
 FRAME_BYTES_MAX: Final = 1024 * 1024
 """The target size of a frame."""
@@ -26,12 +33,16 @@ Packet = list[Envelope] | bytes
 def envelope_bytes(envelope: Envelope) -> int:
     """Return the approximate encoded size of `envelope`."""
     message = envelope.message
-    if isinstance(message, AppendRequest):
+    if isinstance(message, (AppendRequest, LogResponse)):
         return ENVELOPE_BYTES + sum(
             len(entry.payload) + ENVELOPE_BYTES for entry in message.entries
         )
     if isinstance(message, SnapshotChunk):
         return ENVELOPE_BYTES + sum(len(key) + len(value) for key, value in message.rows)
+    if isinstance(message, GroupCall):
+        return ENVELOPE_BYTES + len(message.commands)
+    if isinstance(message, GroupAnswer):
+        return ENVELOPE_BYTES + len(message.result)
     return ENVELOPE_BYTES
 
 

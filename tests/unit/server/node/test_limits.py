@@ -25,6 +25,9 @@ from kvorum_server.types import (
     Entry,
     EntryKind,
     Envelope,
+    GroupAnswer,
+    GroupCall,
+    LogResponse,
     Message,
     SnapshotChunk,
     SnapshotMeta,
@@ -62,6 +65,20 @@ def test_each_adjustment_is_reported_with_reason() -> None:
         "log_bytes_max is 1MiB; using 2112KiB instead, because "
         "an entry may be as large as entry_bytes_max and request_bytes_max",
     ]
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        LogResponse(1, 0, 0, (Entry(1, 1, EntryKind.COMMANDS, 0, 1, bytes(MIB)),), 0),
+        GroupCall(1, bytes(MIB)),
+        GroupAnswer(1, bytes(MIB)),
+    ],
+)
+def test_large_messages_of_many_groups_are_split_into_frames(message: Message) -> None:
+    envelopes = [Envelope(group, 1, 2, message) for group in range(17)]
+    largest = max(map(len, encode_packets([envelopes])))
+    assert largest <= PEER_MESSAGE_BYTES_MAX
 
 
 def frame_behind_others(message: Message) -> int:
