@@ -194,6 +194,10 @@ class StateMachine(Protocol):
         """Return the number of keys attached to `lease`, or 0 if it does not exist."""
         ...
 
+    def prepared_keys(self, transaction: bytes) -> int:
+        """Return the number of reads and writes that `transaction` has prepared in this group."""
+        ...
+
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
         """Return the keys attached to `lease`."""
         ...

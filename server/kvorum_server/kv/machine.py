@@ -315,6 +315,10 @@ class KvMachine:
         found = self._leases.find(lease)
         return 0 if found is None else found.keys
 
+    def prepared_keys(self, transaction: bytes) -> int:
+        part = self._transactions.locks.held.get(transaction)
+        return 0 if part is None else len(part.reads) + len(part.scans) + len(part.writes)
+
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
         return self._leases.iter_keys(lease) if self.lease_keys(lease) else ()
 

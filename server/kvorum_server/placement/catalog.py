@@ -178,6 +178,10 @@ class CatalogMachine:
         """Return 0, because the catalog has no leases."""
         return 0
 
+    def prepared_keys(self, _: bytes) -> int:
+        """Return 0, because the catalog has no transactions."""
+        return 0
+
     def keys_of_lease(self, _: int) -> Iterable[bytes]:
         """Return no keys, because the catalog has no leases."""
         return ()
@@ -569,7 +573,7 @@ class CatalogMachine:
         if query.WhichOneof("query") != "members":
             result.error.code = ErrorCode.MALFORMED
             result.error.message = (
-                "the catalog (group 0) supports only the queries members and users"
+                "the catalog (group 0) supports only the queries members, users and backup_header"
             )
             return result
         roster = self.roster

@@ -27,6 +27,7 @@ from kvorum_proto.command_pb2 import (
     ErrorCode,
     Result,
     Submission,
+    TransactionPart,
     Txn,
 )
 from kvorum_proto.levels import (
@@ -305,7 +306,7 @@ def _needs_level(features: str, needed: int, level: int) -> Error:
 def only_renewals(admitted: Admitted) -> Admitted:
     """Return an urgent batch unchanged if it only renews leases, or else reject all of it.
 
-    Urgent batches are exempt from the overload limit, so other commands must not use them.
+    Urgent batches have higher overload limits, so other commands must not use them.
     """
     if all(
         submission.WhichOneof("command") == "lease_keep_alive"
@@ -371,14 +372,20 @@ class Batcher:
 
     Applying an entry delays heartbeats, so entries are also limited by *weight*: a command that may
     touch a thousand keys counts as a thousand commands. `lease_keys` returns the number of keys
-    that revoking a lease deletes.
+    that revoking a lease deletes, and `prepared_keys` the number that a transaction has locked.
     """
 
-    def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:
+    def __init__(
+        self,
+        config: Config,
+        lease_keys: Callable[[int], int],
+        prepared_keys: Callable[[bytes], int],
+    ) -> None:
         self._commands_max = config.entry_commands_max
         self._bytes_max = config.entry_bytes_max
         self.set_limits(config)
         self._lease_keys = lease_keys
+        self._prepared_keys = prepared_keys
         self.batches: list[Batch] = []
         self.commands = self.size = 0
         """The totals of ``batches``."""
@@ -449,8 +456,24 @@ class Batcher:
                 return self._sweep_weight
             case "lease_keep_alive":
                 return max(1, len(submission.lease_keep_alive.leases))
+            case "prepare":
+                return self._weight_of_part(submission.prepare.part)
+            case "decide":
+                decide = submission.decide
+                # In three-phase commit, the primary has prepared its part too.
+                prepared = self._prepared_keys(decide.transaction.number)
+                return prepared + self._weight_of_part(decide.part)
+            case "finish" | "confirm" | "drop":
+                return 1 + self._prepared_keys(getattr(submission, operation).transaction.number)
             case _:
                 return 1
+
+    def _weight_of_part(self, part: TransactionPart) -> int:
+        weight = 1 + len(part.reads) + len(part.writes)
+        scans = part.scans
+        if scans:
+            weight += len(scans) + min(sum(scan.count for scan in scans), self._range_weight)
+        return weight
 
     def _weight_of_delete(self, delete: DeleteRange) -> int:
         if not delete.range_end:

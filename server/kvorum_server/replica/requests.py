@@ -97,8 +97,8 @@ class Requests:
         self.reads = ReadQueue(replica, config, on_blocked=self._unblock_query)
         self.stopping = False
         self._config = config
-        self._urgent = Batcher(config, self._lease_keys)
-        self._batcher = Batcher(config, self._lease_keys)
+        self._urgent = Batcher(config, self._lease_keys, self._prepared_keys)
+        self._batcher = Batcher(config, self._lease_keys, self._prepared_keys)
         self._pending: dict[int, Pending] = {}
         """The entries that are appended but not applied, by index."""
         self._pending_commands = 0
@@ -131,6 +131,9 @@ class Requests:
     def _lease_keys(self, lease: int) -> int:
         # Not bound in advance, because a snapshot replaces the machine.
         return self._replica.machine.lease_keys(lease)
+
+    def _prepared_keys(self, transaction: bytes) -> int:
+        return self._replica.machine.prepared_keys(transaction)
 
     @property
     def pending_commands(self) -> int:

@@ -243,7 +243,7 @@ def test_lease_revoked_after_a_large_range_can_be_granted_in_the_same_txn(count)
 def test_revocation_of_level_5_values_takes_steps_if_another_command_follows():
     value = bytes(sweep.DELETE_STEP_BYTES // 8)
     harness = filled(33, lease=7, level=5, config=Config(), value=value)
-    harness.level, batcher = 7, Batcher(harness.config, lambda lease: 33)
+    harness.level, batcher = 7, Batcher(harness.config, lambda lease: 33, lambda transaction: 0)
     for command in (Submission(lease_revoke={"lease": 7}), Submission(put=Put(key=b"x"))):
         batcher.add(1, Admitted([command], [1], b""))
     harness.machine.apply(harness.entry(*batcher.take()[0].submissions))

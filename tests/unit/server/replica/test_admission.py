@@ -26,6 +26,7 @@ from kvorum_server.replica.batching import (
     error_result,
 )
 from tests.unit.server.kv.kv_harness import Harness
+from tests.unit.server.kv.transaction_setup import OTHER, decide, identity, prepare, puts
 from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, alone, delete, encoded, put
 
 MACHINE = Harness().machine
@@ -271,7 +272,7 @@ def test_exceeded_quota_admits_a_claim_in_any_order(
 
 def packed(config: Config, *sizes: int) -> list[int]:
     """Return the command count of each entry when clients send batches of `sizes`."""
-    batcher = Batcher(config, lambda lease: 0)
+    batcher = Batcher(config, MACHINE.lease_keys, MACHINE.prepared_keys)
     for connection, size in enumerate(sizes):
         commands = encoded(*[put(b"k", b"v" * 10)] * size)
         batcher.add(connection, admit_batch(commands, size))
@@ -318,6 +319,9 @@ def txn_of(*ranges: wire.Range) -> Submission:
             ),
             53,
         ),
+        (prepare(puts(a="", b="")), 3),
+        (decide(wire.TransactionPart(reads=[{}], scans=[{"count": 7}])), 10),
+        (decide(wire.TransactionPart(scans=[{"count": 40}, {"count": 40}])), 53),
         (txn_of(wire.Range(key=b"k")), 2),
         (txn_of(wire.Range(key=b"k", range_end=b"l", limit=3)), 5),
         (txn_of(wire.Range(key=b"k", range_end=b"l")), 52),
@@ -325,9 +329,20 @@ def txn_of(*ranges: wire.Range) -> Submission:
     ],
 )
 def test_command_weight_reflects_keys_it_may_touch(submission: Submission, weight: int) -> None:
-    batcher = Batcher(Config(range_keys_max=50), {1: 20}.__getitem__)
+    batcher = Batcher(Config(range_keys_max=50), {1: 20}.__getitem__, MACHINE.prepared_keys)
     batcher.add(CLIENT, Admitted([submission], [1], b"encoded"))
     assert [batch.weight for batch in batcher.take()] == [weight]
+
+
+@pytest.mark.parametrize("command", ["finish", "decide", "confirm", "drop"])
+def test_command_that_ends_a_transaction_weighs_its_prepared_keys(command: str) -> None:
+    harness = Harness(group=OTHER)
+    assert not harness.do(prepare(puts(a="", b=""))).error.code
+    submission = Submission()
+    getattr(submission, command).transaction.CopyFrom(identity())
+    batcher = Batcher(Config(), harness.machine.lease_keys, harness.machine.prepared_keys)
+    batcher.add(CLIENT, Admitted([submission], [1], b"encoded"))
+    assert [batch.weight for batch in batcher.take()] == [3]
 
 
 def test_rejections_are_encoded_as_results() -> None:

@@ -228,7 +228,7 @@ def test_leader_sends_heartbeats_during_backlog() -> None:
 def test_a_command_that_may_touch_many_keys_fills_an_entry(
     submissions: list[Submission], entries: int
 ) -> None:
-    batcher = Batcher(SMALL, lambda lease: 0)
+    batcher = Batcher(SMALL, lambda lease: 0, lambda transaction: 0)
     ids = tuple(range(len(submissions)))
     machine = Harness().machine
     for request, submission in zip(ids, submissions, strict=True):
