@@ -11,14 +11,11 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import cycle
 from time import perf_counter_ns
-from typing import TypeVar
 
 from kvorum import AsyncClient, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
 from kvorum_cli.commands.closed_loop import Call, Samples, prepared_calls, run_workers
 from kvorum_cli.exits import stop_for
 from kvorum_cli.settings import Settings, open_client
-
-T = TypeVar("T")
 
 Progress = Callable[[str, float, int, float], None]
 """Receives the phase, its completed fraction, the operations so far, and their rate per second.

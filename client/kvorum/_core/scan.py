@@ -50,19 +50,9 @@ async def _each(pages: AsyncIterator[Iterable[T]]) -> AsyncGenerator[T, None]:
             yield item
 
 
-def items(
-    read_page: ReadPage,
-    groups: Sequence[int],
-    query: Query,
-    limit: int,
-    *,
-    first_pages: Sequence[ScanResult] = (),
-) -> Paged[Item]:
-    """Iterate over up to `limit` items (0 for all) of `query` from `groups`, merged in order.
-    If the caller has already read the first page of every group, `first_pages` has those pages in
-    the order of `groups`.
-    """
-    return Paged(pages(read_page, groups, query, limit, first_pages))
+def items(read_page: ReadPage, groups: Sequence[int], query: Query, limit: int) -> Paged[Item]:
+    """Iterate over up to `limit` items (0 for all) of `query` from `groups`, merged in order."""
+    return Paged(pages(read_page, groups, query, limit))
 
 
 def with_short_pages(query: Query) -> Query:
@@ -79,9 +69,11 @@ async def pages(
     groups: Sequence[int],
     query: Query,
     limit: int,
-    first_pages: Sequence[ScanResult],
+    first_pages: Sequence[ScanResult] = (),
 ) -> AsyncIterator[list[Item]]:
-    """Yield the result of the function `items` page by page."""
+    """Yield the result of the function `items` page by page. If the caller has already read the
+    first page of every group, `first_pages` has those pages in the order of `groups`.
+    """
     query = with_short_pages(query)
     first_pages = first_pages or [await read_page(group, query) for group in groups]
     streams = [

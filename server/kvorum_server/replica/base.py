@@ -215,22 +215,16 @@ class ReplicaBase:
     def send(self, target: ReplicaId, message: Message, outbox: Outbox) -> None:
         """Send `message` without waiting for a sync, or handle it if `target` is this replica."""
         if target == self.replica:
-            self.step_consensus(self.replica, message, outbox)
+            self.step_consensus(self.replica, message)
             return
         identity = self.identity_of(target)
         if identity is not None:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
-    def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Pass `message` to the consensus core. If it is not a consensus message, only add the
-        event "removed" for the operator log.
-        """
+    def step_consensus(self, source: ReplicaId, message: Message) -> None:
+        """Pass `message` to the consensus core, or ignore it if it is not a consensus message."""
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
-        else:
-            outbox.transitions.append(
-                self.transition("removed", {"by": source, "replica": self.replica})
-            )
 
     def reply(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
         """Queue the `results` of the requests `ids` for one client connection."""

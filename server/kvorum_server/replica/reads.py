@@ -357,12 +357,8 @@ class ReadQueue:
     ) -> None:
         responses.budget.points -= 1
         outcome = self._points_ahead.read(read.query, last_index=0)
-        if isinstance(outcome, Result):
-            self._finish(connection, request, read, outcome, responses)
-        else:
-            read.scan = outcome
-            self._open[connection] = self._open.get(connection, 0) + 1
-            self._ranges.put(connection, request, read)
+        assert isinstance(outcome, Result), "a get runs in one step"
+        self._finish(connection, request, read, outcome, responses)
 
     def _advance_ranges(self, responses: "ReadResponses") -> None:
         """Run one step of each query in ``_ranges``, within the turn's budget."""

@@ -199,7 +199,7 @@ class Replica(ReplicaBase):
                 elif message.replica == source:  # the sender's node no longer has that replica
                     self.gone.add(source)
             case _:
-                self.step_consensus(source, message, outbox)
+                self.step_consensus(source, message)
 
     def learn_commit(self, term: int, commit: int, is_awaited: bool) -> None:
         """Handle a ``CommitReported`` event."""
