@@ -332,9 +332,8 @@ class Roster:
             return
         if not self.is_spread:
             raise CatalogRejection(
-                f"cannot drain {command.name}: the cluster has only one partition and every member "
-                "holds a replica of it, so no replica can move; remove the member, or transfer its "
-                "leadership"
+                f"cannot drain {command.name}: the cluster has only one partition, and draining "
+                "requires several; remove the member, or transfer its leadership"
             )
         self._check_capacity_without(member)
         member.draining = True
