@@ -52,17 +52,10 @@ def grow(nodes: int, data: Path) -> None:
     if settings().endpoints is not None:
         raise click.UsageError("'kvorum grow' uses the cluster in --data: omit --endpoints")
     cluster = LocalCluster.find(data)
-    present = cluster.manifest.nodes
     if not cluster.running():
         raise Stop(
             Exit.REFUSED,
             f"the cluster in {data} is not running; 'kvorum up{cluster.data_option}' starts it",
-        )
-    if nodes < len(present):
-        raise Stop(
-            Exit.USAGE,
-            f"the cluster already has {len(present)} nodes and 'kvorum grow' only adds nodes; to "
-            f"remove one, run 'kvorum member remove {present[-1].name}'",
         )
     names = call(
         lambda client: _grow(client, cluster, nodes),
@@ -85,7 +78,7 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
     if not own:
         return False
     ca, certificate, key = tls_paths(chosen).values()
-    is_same_ca = os.path.realpath(os.path.expanduser(ca)) == os.path.realpath(own.ca)
+    is_same_ca = os.path.realpath(ca) == os.path.realpath(own.ca)
     is_given = chosen.tls_certificate or chosen.tls_key
     is_inherited = certificate and is_same_ca
     if is_given or is_inherited:
@@ -98,11 +91,21 @@ async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[
     known = await client.membership()
     members = {member.name for member in known.members}
     expected = {newcomer.name for newcomer in known.expected}
-    for node in cluster.manifest.nodes:
-        # A node that has run, but that the cluster does not know, has been removed.
-        has_run = (cluster.directory / node.name).exists()
-        if has_run and node.name not in members | expected:
-            cluster.forget(node)
+    # A node that has run, but that the cluster does not know, has been removed.
+    removed = [
+        node
+        for node in cluster.manifest.nodes
+        if (cluster.directory / node.name).exists() and node.name not in members | expected
+    ]
+    present = [node for node in cluster.manifest.nodes if node not in removed]
+    if nodes < len(present):
+        raise Stop(
+            Exit.USAGE,
+            f"the cluster already has {len(present)} nodes and 'kvorum grow' only adds nodes; to "
+            f"remove one, run 'kvorum member remove {present[-1].name}'",
+        )
+    for node in removed:
+        cluster.forget(node)
     newcomers = [
         node
         for node in cluster.manifest.grown(nodes).nodes

@@ -182,3 +182,6 @@ def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
     assert in_shell(f"kvorum status --endpoints {local.endpoints}").count("healthy") == 4
     in_shell(f"kvorum down --data '{local.data}'")
     assert "client.env" in up(local.data, "--tls")
+    grow = f"kvorum grow 3 --data '{local.data}'"
+    assert "already has 4 nodes" in local.shell(grow)
+    assert "3 nodes; nobody joined" in local.shell(f"kvorum member remove n4 && {grow}")
