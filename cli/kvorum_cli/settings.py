@@ -268,7 +268,9 @@ def _password_of(user: str, file: str | None) -> str:
 def tls_paths(chosen: Settings) -> dict[str, str]:
     """Return the TLS paths from the options or environment, by field name; "" if unset."""
     variables = {**os.environ, **chosen.variables}
-    return {field: variables.get(name, "") for field, name in TLS_VARIABLES.items()}
+    return {
+        field: os.path.expanduser(variables.get(name, "")) for field, name in TLS_VARIABLES.items()
+    }
 
 
 # --- The options ---

@@ -258,7 +258,7 @@ def _check_not_own(serial: str) -> None:
     if path and importlib.util.find_spec("cryptography") is not None:
         from kvorum_cli.certificates import Certificate, read_certificates
 
-        if Certificate.of(read_certificates(Path(path).expanduser())[0]).serial == serial:
+        if Certificate.of(read_certificates(Path(path))[0]).serial == serial:
             raise Stop(
                 Exit.REFUSED,
                 f"this command connects with the certificate {serial}, so revoking it could lock "

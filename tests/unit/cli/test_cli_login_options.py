@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 import pytest
 
-from kvorum_cli.settings import Settings, login_of
+from kvorum_cli.settings import Settings, login_of, tls_paths
 
 
 @pytest.mark.parametrize(
@@ -31,3 +31,8 @@ def test_user_option_with_a_token_variable_overrides_it(monkeypatch: pytest.Monk
     monkeypatch.setenv("KVORUM_TOKEN", "token")
     assert login_of(Settings(user="dan"))[0] == "dan"
     assert Settings(user="dan").variables["KVORUM_TOKEN"] == "", "also in child processes"
+
+
+def test_tls_variable_with_a_tilde_is_expanded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KVORUM_TLS_CERTIFICATE", "~/dan.pem")
+    assert tls_paths(Settings())["tls_certificate"] == str(Path.home() / "dan.pem")
