@@ -6,7 +6,6 @@ from dataclasses import asdict
 from datetime import timedelta
 
 import click
-from rich.text import Text
 
 from kvorum import LockInfo
 from kvorum_cli.exits import Exit, Stop
@@ -44,7 +43,7 @@ def list_locks(name: str | None) -> None:
     for info in found:
         kind = f"{info.mode} lock" if info.mode else info.kind
         cells = kind, escape(info.name), info.state, str(info.token), _age(info), _owner(info)
-        table.add_row(*map(Text, cells))
+        table.add_row(*cells)
     print_renderables(console(settings().color), table)
 
 

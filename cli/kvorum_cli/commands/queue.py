@@ -15,7 +15,6 @@ from datetime import datetime
 from typing import get_args
 
 import click
-from rich.text import Text
 
 from kvorum import AsyncClient, DeadlineExceeded, Job, JobInfo
 from kvorum_cli.commands.kv import read_value
@@ -249,7 +248,7 @@ def list_jobs(name: str, state: JobState | None, limit: int) -> None:
         column.no_wrap = False
         column.overflow = "fold"
     for job in jobs:
-        table.add_row(*map(Text, _cells(job)))
+        table.add_row(*_cells(job))
     print_renderables(console(settings().color), table)
     summary = ", ".join(f"{counts[state]} {state}" for state in get_args(JobState))
     rest = f"; showing the first {limit}, see --limit" if jobs and len(jobs) == limit else ""

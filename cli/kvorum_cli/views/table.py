@@ -10,16 +10,16 @@ row stays on one line for ``grep`` and ``awk``.
 
 from __future__ import annotations
 
-import io
 import math
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from rich.console import Console, RenderableType
-from rich.markup import escape
 from rich.measure import Measurement
 from rich.table import Table
+from rich.text import Text
 
 from kvorum import ClusterStatus, GroupStatus, Membership, NodeStatus
 from kvorum_cli.internals import CATALOG_GROUP
@@ -231,23 +231,30 @@ def console(color: bool | None) -> Console:
     """Return a console for standard output.
 
     `color` is ``--color`` or ``--no-color``. With None, colours are used only on a terminal, and
-    only if NO_COLOR is not set. With True, the console treats redirected output as a terminal.
+    only if NO_COLOR is not set.
+
+    Strings are printed literally, because rich would read ``[fd00::1]`` as markup and ``:lock:`` as
+    an emoji. Use `Text` for styles.
     """
+    literal = partial(Console, markup=False, emoji=False, highlight=False)
     if not sys.stdout.isatty():
-        return Console(
-            width=PLAIN_WIDTH, force_terminal=color is True, no_color=not color, highlight=False
+        return literal(
+            width=PLAIN_WIDTH,
+            force_terminal=False,
+            color_system="standard" if color else None,
+            no_color=not color,
         )
-    return Console(no_color=None if color is None else not color, highlight=False)
+    return literal(no_color=None if color is None else not color)
 
 
 def print_renderables(target: Console, *parts: RenderableType) -> None:
-    """Print tables and lines, stripping trailing spaces unless `target` acts as a terminal."""
+    """Print tables and lines, stripping trailing spaces unless `target` is a terminal."""
     if target.is_terminal:
         target.print(*parts, sep="\n")
         return
-    text = io.StringIO()
-    Console(file=text, width=PLAIN_WIDTH, highlight=False).print(*parts, sep="\n")
-    sys.stdout.writelines(f"{line.rstrip()}\n" for line in text.getvalue().splitlines())
+    with target.capture() as text:
+        target.print(*parts, sep="\n")
+    sys.stdout.writelines(f"{line.rstrip()}\n" for line in text.get().splitlines())
 
 
 def side_by_side(target: Console, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
@@ -292,6 +299,6 @@ def table_of(*columns: str) -> Table:
     return table
 
 
-def _styled(state: str) -> str:
+def _styled(state: str) -> Text:
     style = _STYLES.get(state.partition(",")[0], "red")  # as in "expected, replaces n1"
-    return f"[{style}]{escape(state)}[/]"
+    return Text.styled(state, style)

@@ -14,6 +14,7 @@ from kvorum_cli.views.table import (
     node_row,
     node_table,
     print_renderables,
+    side_by_side,
 )
 from kvorum_proto.amounts import human_size
 from tests.unit.cli.sample_status import ALL, CATALOG, DATA, NODE
@@ -113,3 +114,20 @@ def test_status_formats_as_json() -> None:
 )
 def test_sizes_use_decimal_units(size: int, shown: str) -> None:
     assert human_size(size) == shown
+
+
+@pytest.mark.parametrize("color", [None, True])
+@pytest.mark.parametrize("text", ["[fd00::1]:7400", "jobs[/old]", "app:lock:", "[red]ann"])
+def test_text_that_resembles_markup_is_printed_unchanged(
+    text: str, color: bool | None, capsys: pytest.CaptureFixture[str]
+) -> None:
+    print_renderables(console(color), text, node_table([NodeView("n1", text, None, text)]))
+    assert capsys.readouterr().out.count(text) == 3
+
+
+def test_piped_table_with_color_has_one_row_per_line(capsys: pytest.CaptureFixture[str]) -> None:
+    target = console(color=True)
+    print_renderables(target, side_by_side(target, ["GROUP"], [["1"]] * 64))
+    assert len(capsys.readouterr().out.splitlines()) == 65
+    print_renderables(target, node_table([view(CATALOG, DATA)]))
+    assert "\x1b[32mhealthy" in capsys.readouterr().out
