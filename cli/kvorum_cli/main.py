@@ -194,7 +194,8 @@ def hint_for(error: click.NoSuchOption) -> str:
     """Suggest ``--`` if the unknown option is probably a negative number or belongs to COMMAND."""
     if error.option_name[1:2].isdigit():
         return "; a value that begins with a dash goes after --"
-    if error.ctx and any(parameter.name == "command" for parameter in error.ctx.command.params):
+    parameters = error.ctx.command.params if error.ctx else []
+    if any(isinstance(each, click.Argument) and each.name == "command" for each in parameters):
         return "; a command with its options goes after --"
     return ""
 

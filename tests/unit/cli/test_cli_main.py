@@ -164,6 +164,7 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
         ("lock nightly", "lock: the command is missing: kvorum lock NAME -- COMMAND"),
         ("lock nightly ls -l",
          "lock: no such option '-l'; a command with its options goes after --"),
+        ("watch jobs -z", "watch: no such option '-z'"),
         ("elect scheduler", "elect: the command is missing: kvorum elect NAME -- COMMAND"),
         ("elect scheduler --observe --again",
          "elect: --observe cannot be used with COMMAND, --value or --again"),
