@@ -105,7 +105,7 @@ groups:
             node of {{ $labels.job }} responds{{ end }}
           description: >-
             A group (a partition or the catalog) accepts no writes if most of its nodes are down or
-            disconnected. 'kvorum cluster status' shows which ones. Restart or reconnect them. Only
+            disconnected. 'kvorum status' shows which ones. Restart or reconnect them. Only
             if they are permanently lost, recover from a survivor or restore a backup.
           manual: docs/operate/troubleshooting.md#no-leader
       - alert: KvorumNoSpareNode

@@ -14,7 +14,8 @@ from kvorum_cli.exits import Exit
 from kvorum_cli.main import cli
 from tests.unit.cli.command_tree import commands
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/reference/cli.md"
+ROOT = Path(__file__).resolve().parents[3]
+PAGE = ROOT / "docs/reference/cli.md"
 GENERATED = re.compile(r"(<!-- help: ([a-z -]+) -->\n).*?(<!-- end of help -->)", re.DOTALL)
 GLOBAL_OPTIONS = re.compile(r"\nGlobal options:\n(?:  .*\n)+")
 WIDTH = 100
@@ -55,3 +56,11 @@ def test_txn_example_in_page_parses() -> None:
     (example,) = re.findall(r"^```\n(when.*?)```", read_page(), re.MULTILINE | re.DOTALL)
     txn = parse(example)
     assert (len(txn.when), len(txn.then), len(txn.otherwise)) == (3, 2, 1)
+
+
+def test_commands_and_options_in_alerts_exist() -> None:
+    rules = " ".join((ROOT / "deploy/prometheus/kvorum.rules.yml").read_text("utf-8").split())
+    named = re.findall(r"'(kvorum(?: [a-z]+)+)([^']*)'", rules)
+    assert named
+    for path, arguments in named:
+        assert set(re.findall(r"--\S+", arguments)) <= set(help_text(path).split())
