@@ -229,7 +229,8 @@ class TransactionMethods(KeyValue):
     async def transactions(self, *, timeout: Duration | None = None) -> tuple[TransactionInfo, ...]:
         """List the transactions that are still in progress in at least one partition.
 
-        A transaction that finishes during this call may still be listed.
+        A transaction that finishes during this call may still be listed. Each partition reports at
+        most 10,000 transactions that hold locks there, and 10,000 that it has decided.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.

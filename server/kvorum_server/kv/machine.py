@@ -29,6 +29,8 @@ from kvorum_proto.command_pb2 import (
     SkipRevisions,
     StoredLimits,
     Submission,
+    TransactionInfo,
+    TransactionsResult,
     Txn,
     UserLimits,
 )
@@ -797,6 +799,13 @@ class KvMachine:
         if self._transactions.are_finished:
             return ()
         return self._transactions.deferred_requests(log_time, in_flight, level)
+
+    def unfinished_transactions(self) -> list[TransactionInfo]:
+        """Return all unfinished transactions, whereas a query lists a limited number."""
+        transactions = self._transactions
+        result = TransactionsResult()
+        transactions.describe(result, transactions.stamp, transactions.counted)
+        return list(result.transactions)
 
     def collect_garbage(self) -> bool:
         """Delete one batch of compacted key history from storage. Return False if none is left."""

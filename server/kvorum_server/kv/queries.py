@@ -34,7 +34,7 @@ from kvorum_server.kv.sessions.lease import LeaseTable
 from kvorum_server.kv.sessions.lease_state import LeaseState
 from kvorum_server.kv.timeline_queries import TimelineQueries
 from kvorum_server.kv.transactions.footprint import footprint_of_range
-from kvorum_server.kv.transactions.transaction import Transactions
+from kvorum_server.kv.transactions.transaction import LISTED_MAX, Transactions
 from kvorum_server.kv.versions.compaction import Cleaner
 from kvorum_server.kv.versions.history import History, current_rows
 from kvorum_server.kv.versions.mvcc import Versions, fill_item
@@ -119,7 +119,7 @@ class Queries:
                 return self._changes(query.changes, log_time)
             case "transactions":
                 result = Result()
-                self._transactions.describe(result.transactions, log_time)
+                self._transactions.describe(result.transactions, log_time, LISTED_MAX)
                 return result
             case _:
                 raise Rejection(

@@ -17,20 +17,16 @@ from kvorum_proto.command_pb2 import (
     PENDING,
     CommandBatch,
     MemberInfo,
-    Query,
     RaiseLevel,
     RecoverCluster,
-    Result,
     SkipRevisions,
     Submission,
     TransactionInfo,
-    TransactionsQuery,
 )
 from kvorum_proto.levels import FEATURE_LEVEL
 from kvorum_proto.lost_nodes import write_lost_nodes
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.wire.transaction_ids import text_of
-from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.versions.group_view import revision_after
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import LogCheck, last_entry, newest_configuration
@@ -185,7 +181,9 @@ def _inspect_survivor(
         for group, replica in held.items()
         if group != CATALOG_GROUP
     }
-    transactions = {group: _open_transactions(partition) for group, partition in partitions.items()}
+    transactions = {
+        group: partition.unfinished_transactions() for group, partition in partitions.items()
+    }
     recreated = {
         group: _empty_replica(
             group,
@@ -210,13 +208,6 @@ def _has_joined(replica: RecoveredReplica) -> bool:
     """Return whether `replica` is a voter or has ever received data from its group."""
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
-
-
-def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
-    """Return the transactions that are unfinished in one partition."""
-    answer = machine.read(Query(transactions=TransactionsQuery()))
-    assert isinstance(answer, Result), "the query must complete in one step"
-    return answer.transactions.transactions
 
 
 def _time_after_pending_deadlines(

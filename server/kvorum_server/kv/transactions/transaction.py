@@ -14,7 +14,8 @@ the reasoning.
 """
 
 from collections.abc import Container, Iterator
-from typing import NamedTuple
+from itertools import islice
+from typing import Final, NamedTuple
 
 from kvorum_proto.command_pb2 import (
     ABORTED,
@@ -61,6 +62,11 @@ from kvorum_server.state_machine import DeferredRequest
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import GroupId
+
+LISTED_MAX: Final = 10_000
+"""The most prepared transactions, and the most decided ones, that a query lists. With a raised
+``transactions_max``, a complete list would stall the leader and exceed the size of a message.
+"""
 
 
 class Prepared(NamedTuple):
@@ -522,10 +528,10 @@ class Transactions:
         """Return the command that deletes expired transaction outcomes, or None if none is due."""
         return self._decisions.forgettable(log_time)
 
-    def describe(self, answer: TransactionsResult, log_time: int) -> None:
-        """List the unfinished transactions in `answer`."""
+    def describe(self, answer: TransactionsResult, log_time: int, limit: int) -> None:
+        """List up to `limit` prepared transactions and `limit` decided ones in `answer`."""
         answer.SetInParent()
-        for number, (identity, since, _) in self._prepared.items():
+        for number, (identity, since, _) in islice(self._prepared.items(), limit):
             part = self.locks.held[number]
             locks = len(part.reads) + len(part.scans) + len(part.writes)
             if part.everything:
@@ -536,7 +542,8 @@ class Transactions:
                 age_ms=max(0, log_time - since),
                 locks=locks,
             )
-        for identity, outcome, since, participants in self._decisions.unsettled.values():
+        decisions = islice(self._decisions.unsettled.values(), limit)
+        for identity, outcome, since, participants in decisions:
             info = TransactionInfo(transaction=identity, outcome=outcome, participants=participants)
             info.age_ms = max(0, log_time - since)
             answer.transactions.append(info)

@@ -5,6 +5,7 @@ import pytest
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config
 from kvorum_server.kv.transactions.backlog import WINDOW
+from kvorum_server.kv.transactions.transaction import LISTED_MAX
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.transaction_setup import decide, identity, puts
 
@@ -40,3 +41,13 @@ def test_backlog_for_one_group_is_finished_in_windows_and_delays_no_other(unfini
         assert not list(group.machine.deferred_requests(LATE, in_flight))
         group.apply(*(request.conclude(response) for request in requests))
     assert group.machine.usage()["transactions_max"] == 0
+
+
+@pytest.mark.parametrize("unfinished", [decided, prepared])
+def test_query_lists_only_the_oldest_transactions(unfinished):
+    group = Harness(Config(transactions_max=LISTED_MAX + 1))
+    group.apply(*(unfinished(str(one), DOWN) for one in range(LISTED_MAX + 1)))
+    listed = group.read(wire.Query(transactions={})).transactions.transactions
+    assert len(listed) == LISTED_MAX
+    assert listed[0].transaction.number == identity("0").number
+    assert len(group.machine.unfinished_transactions()) == LISTED_MAX + 1
