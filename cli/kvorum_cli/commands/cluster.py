@@ -21,12 +21,12 @@ from kvorum import (
     ClusterStatus,
     Compacted,
     FaultTolerance,
-    KvorumError,
     LimitUsage,
     Membership,
     NodeStatus,
     PeerStatus,
     ReclaimedSpace,
+    Unavailable,
     fault_tolerance_of,
 )
 from kvorum_cli.commands.member import await_change, remaining_to_converge, wait_option
@@ -91,7 +91,8 @@ async def query_nodes(
 ) -> list[NodeView]:
     """Return a view of each endpoint and member, sorted by name.
 
-    If no endpoint reports any members, also query the `earlier` members of a previous call.
+    If no endpoint reports any members, also query the `earlier` members of a previous call. Raise
+    `PermissionDenied` or `Unauthenticated` if any node rejects the client.
     """
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)
     found = await client.cluster_status(timeout=timeout)
@@ -103,12 +104,14 @@ async def query_nodes(
     views = [NodeView(node.name, node.endpoint, node, "", found.nodes) for node in found.nodes]
     for endpoint, reason in found.unreachable:
         name = names.get(endpoint, "")
-        if reason.startswith(f"{endpoint} "):  # the node responded, but is in another cluster
-            problem = reason.removeprefix(f"{endpoint} ")
-            with contextlib.suppress(KvorumError):
+        _, no_status, cause = reason.rpartition("gave no status: ")
+        if not no_status:
+            # The node responded. If it is in another cluster, this query returns its name. If it
+            # rejected the client, this query raises that error.
+            with contextlib.suppress(Unavailable):
                 name = (await client.status(endpoint, timeout=timeout)).name
-        else:
-            problem = "unreachable: " + reason.rpartition("gave no status: ")[2]
+        is_foreign = reason.startswith(f"{endpoint} ")
+        problem = reason.removeprefix(f"{endpoint} ") if is_foreign else f"unreachable: {cause}"
         views.append(NodeView(name, endpoint, None, problem))
     return sorted(views, key=lambda view: (view.name == "", view.name, view.address))
 

@@ -2,11 +2,14 @@
 
 from contextlib import AbstractAsyncContextManager
 
-from kvorum import AsyncClient
+import pytest
+
+from kvorum import AsyncClient, PermissionDenied, Unauthenticated
 from kvorum_cli.commands.cluster import json_status, query_nodes
 from kvorum_cli.settings import Settings
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.status import Status
 from tests.unit.server.transport.listener_setup import listening
 
 
@@ -30,3 +33,23 @@ async def test_node_of_another_cluster_is_listed_with_its_name() -> None:
     assert json_status(views)["unreachable"] == [
         {"name": "old", "address": other, "reason": "belongs to another cluster, 62"}
     ]
+
+
+@pytest.mark.parametrize(
+    ("code", "error"),
+    [(Status.PERMISSION_DENIED, PermissionDenied), (Status.UNAUTHENTICATED, Unauthenticated)],
+)
+async def test_node_that_denies_access_fails_the_status_although_another_responds(
+    code: Status, error: type[Exception]
+) -> None:
+    async def deny(context: ServicerContext) -> None:
+        await context.read()
+        await context.abort(code, "access is denied")
+
+    async with (
+        node("n1", b"a") as unguarded,
+        listening({"Cluster/Status": deny}) as guarded,
+        AsyncClient([unguarded, guarded]) as client,
+    ):
+        with pytest.raises(error, match="access is denied"):
+            await query_nodes(client, Settings())
