@@ -1,6 +1,7 @@
 """Tests for ``kvorum member``: output, wait conditions and argument validation."""
 
 import dataclasses
+import re
 
 import pytest
 
@@ -63,6 +64,26 @@ def test_table_with_several_partitions_shows_partition_counts(
     assert lines[1][3:6] == ["-", "1", "2"]
     assert lines[2][3:6] == ["b", "2", "0"]
     assert lines[2][-1] == "draining"
+
+
+def test_member_state_is_green_if_healthy_yellow_if_changing_and_otherwise_red(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    draining = Member(5, "n5", "10.0.0.5:7400", 1, draining=True)
+    added = ExpectedMember("n6", "10.0.0.6:7400")
+    membership = Membership((N1, N2, N3, draining), (N4, added), ())
+    views = member_views(membership, ClusterStatus((NODE,), ()))
+    print_renderables(console(color=True), member_table(views))
+    colors = {"31": "red", "32": "green", "33": "yellow"}
+    cells = re.findall(r"\x1b\[(3\d)m(.*?) *\x1b", capsys.readouterr().out)
+    assert {state: colors[code] for code, state in cells} == {
+        "healthy": "green",
+        "leaving": "yellow",
+        "draining": "yellow",
+        "expected": "yellow",
+        "expected, replaces n2": "yellow",
+        "unreachable": "red",
+    }
 
 
 def test_member_is_drained_when_it_holds_no_partitions() -> None:
