@@ -12,7 +12,7 @@ from kvorum._core.routing import share_a_tag
 from kvorum._errors import InvalidRequest, SeveralPartitions
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.timeline import unix_time_hint
-from kvorum._operations import range_of
+from kvorum._operations import RESERVED, range_of
 from kvorum._undo.history import Change, author_label
 from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.threads import in_daemon_thread
@@ -53,6 +53,8 @@ class ArchivedSelection:
             warn_application(warning)
 
         def matches(key: bytes) -> bool:
+            if self.is_prefix and not name:
+                return not key.startswith(RESERVED)  # as in the cluster's history
             return key.startswith(name) if self.is_prefix else key == name
 
         search = ChangeSearch(index, matches, _time_us(self.since), _time_us(self.until))

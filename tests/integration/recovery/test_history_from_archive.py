@@ -23,6 +23,7 @@ async def archive_a_mistake(site):
         times.append(datetime.now(UTC))
         await follower.step()
     await site.kv.delete_range(prefix="app/")
+    await site.kv.queue("jobs").put("has reserved keys, which no history lists")
     await follower.step()
     assert len(site.files("segments")) > BATCH_SEGMENTS
     return times
