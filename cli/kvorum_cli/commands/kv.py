@@ -29,7 +29,7 @@ from kvorum_cli.commands.undo_hint import UndoHint, range_prefix
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.fences import holding_option
 from kvorum_cli.input_files import input_name, open_input
-from kvorum_cli.internals import delete_atomically
+from kvorum_cli.internals import REQUEST_BYTES_CEILING, delete_atomically
 from kvorum_cli.settings import Command, LeaseId, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
     escape,
@@ -46,8 +46,6 @@ from kvorum_proto.times import parse_time
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)
 STANDARD_INPUT = "-"
-VALUE_BYTES_MAX = 2 << 20
-"""The limit for a value from a file or standard input: the default of ``request_bytes_max``."""
 NAME_LENGTH_MAX = 60
 """An error message shows only the size of a longer key or value."""
 
@@ -239,8 +237,9 @@ async def _delete_range(
     done = await delete_atomically(client, keys, holding)
     if done is None:  # too many keys for an atomic delete
         hint.is_inexact = True
-        return await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
-    if done.revision and isinstance(hint.point, int):
+        done = await client.delete_range(start=keys.start, end=keys.end, prefix=keys.prefix)
+        await hint.advance_to_history(client)
+    elif done.revision and isinstance(hint.point, int):
         hint.point = done.revision - 1  # so that the revert keeps the writes since `prepare`
     elif done.deleted and not done.revision:  # a transaction across partitions
         await hint.advance_to_delete(client)
@@ -535,7 +534,7 @@ def read_value(argument: str, value: str | None, option: str, file: str | None) 
     return optional_bytes(value)
 
 
-def read_file(path: str, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
+def read_file(path: str, bytes_max: int = REQUEST_BYTES_CEILING) -> bytes:
     """Return the contents of `path` (``-`` is standard input). Raise Stop above `bytes_max`."""
     with open_input(path) as file:
         content = file.read(bytes_max + 1)

@@ -143,7 +143,7 @@ def test_txn_above_the_operation_limit_runs_as_a_transaction(kvorum: Shell, tmp_
 def test_huge_input_is_rejected_in_one_short_line(kvorum: Shell, tmp_path: Path) -> None:
     huge = tmp_path / "huge"
     huge.write_bytes(bytes(50_000_000))
-    for subcommand, limit in ((("txn",), "8 MiB"), (("put", "huge"), "2 MiB")):
+    for subcommand, limit in ((("txn",), "8 MiB"), (("put", "huge"), "7 MiB")):
         line = kvorum(*subcommand, "--file", str(huge), code=5)
         assert line == f"kvorum: {huge} is too large: the limit is {limit}\n"
     huge.write_bytes(bytes(1_000_000))

@@ -1,12 +1,15 @@
 """The time of a revert's target, and the warnings about a doubtful one, in simulated time."""
 
 import asyncio
+import io
 
 import pytest
 
 from kvorum import DeleteRange, FutureRevision, SeveralPartitions
 from kvorum._undo import review as revert_review
 from kvorum._undo import target as revert_target
+from kvorum_cli.commands.importing import Spool, Writer
+from kvorum_cli.commands.key_files import FileEntry
 from kvorum_cli.commands.kv import _delete_range
 from kvorum_cli.commands.undo_hint import UndoHint
 from tests.simulator.scenarios.process_cluster import run_client
@@ -119,3 +122,14 @@ def test_undo_of_delete_restores_last_value_of_busy_key_or_warns():
         assert outcomes[:2] == [True, True]
 
     run_client(program, partitions=3)
+
+
+def test_undo_hint_of_the_first_write_to_a_cluster_is_in_the_history():
+    async def program(kv):
+        spool = Spool(io.BytesIO())
+        spool.add(1, FileEntry(b"imported", b""))
+        writer = Writer(spool)
+        await writer.run(kv)
+        assert (await kv.revert(prefix="imported", to=writer.hint.point)).deleted == 1
+
+    run_client(program)
