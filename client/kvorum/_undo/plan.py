@@ -198,7 +198,7 @@ class Revert:
         return next(self._spool.read([location])) if location else None
 
     async def _fill(self, rows: AsyncIterator[Difference], table: RoutingTable, diff: bool) -> None:
-        """Store `rows` in batches that each fit in a transaction."""
+        """Store `rows` in batches that each fit in a transaction, or have a single larger row."""
         self._replaced = {} if diff else None
         batch: list[tuple[object, ...]] = []
         skips: list[tuple[object, ...]] = []
@@ -206,6 +206,7 @@ class Revert:
         # The limits of a transaction apply to each partition, so `batch` is counted by group.
         keys = Counter[int]()
         sizes = Counter[int]()
+        previous_size = 0
         _, namespace = self._scope
         async for action, key, value, current, deadline in rows:
             # The spool accepts only plain tuples.
@@ -224,7 +225,8 @@ class Revert:
             group = table.group_of(key)
             # The request has each key twice: in the check of its revision, and in its write.
             size = 2 * (len(namespace) + len(key)) + len(value or b"") + ROW_OVERHEAD_BYTES
-            if batch and (keys[group] == BATCH_KEYS_MAX or sizes[group] + size > BATCH_BYTES_MAX):
+            is_full = keys[group] == BATCH_KEYS_MAX or sizes[group] + size > BATCH_BYTES_MAX
+            if batch and (is_full or previous_size > BATCH_BYTES_MAX):
                 self._batches.append(self._spool.add(batch))
                 batch = []
                 keys.clear()
@@ -232,6 +234,7 @@ class Revert:
             batch.append(row)
             keys[group] += 1
             sizes[group] += size
+            previous_size = size
         self._skips.append(self._spool.add(skips))
         if batch:
             self._batches.append(self._spool.add(batch))

@@ -20,6 +20,7 @@ from kvorum._io.caller import partly_applied
 from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.timeline import Timeline
+from kvorum._operations import Put
 from kvorum._transactions.transactions import Transaction
 from kvorum._types import Bytes, Duration, Item, Time
 from kvorum._undo.plan import Revert, Row, differences
@@ -267,6 +268,17 @@ class RevertMethods(KeyValue):
         self, rows: list[Row], ttls: dict[bytes, float], timeout: Duration | None
     ) -> None:
         """Write `rows`, or raise `Conflict` if a key has changed since the preview."""
+        # Unlike a transaction, a txn accepts a value above 2 MiB if the cluster's limits allow it.
+        if len(rows) == 1 and (value := rows[0].value) is not None:
+            (row,) = rows
+            result = await self.txn(
+                when=[self.mod_revision(row.key) == row.revision],
+                then=[Put(row.key, value, ttl=ttls.get(row.key))],
+                timeout=timeout,
+            )
+            if not result.succeeded:
+                raise Conflict("the key changed after the preview", None)
+            return
         async with Transaction(self._caller, "2pc", self._caller.seconds(timeout)) as transaction:
             for _, key, value, revision, _ in rows:
                 # The commit validates this revision as if the transaction had read the key.

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from kvorum import Client, InvalidRequest
+from kvorum import Client, InvalidRequest, RevertConflict
 from kvorum._kv.timeline import Timeline
 from kvorum_cli.commands.undo_hint import common_prefix, range_prefix
 from kvorum_cli.main import run
@@ -17,7 +17,7 @@ from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster
 
 @pytest.fixture(scope="module")
 def shared_cluster(tmp_path_factory):
-    options = ["--partitions", "4"]
+    options = ["--partitions", "4", "--value-bytes-max", "3MiB", "--request-bytes-max", "4MiB"]
     with reusable_cluster(tmp_path_factory.mktemp("undo"), 1, options=options) as cluster:
         yield cluster
 
@@ -90,6 +90,28 @@ def test_undo_of_delete_restores_keys_with_their_remaining_ttl(store, undo_of, c
     remaining = [store.lease_info(item.lease).remaining for item in store.scan()]
     assert len(remaining) == 20
     assert all(3500 < seconds < 3600 for seconds in remaining)
+
+
+def test_put_from_a_file_uses_the_raised_limit(cluster, store, tmp_path):
+    file = tmp_path / "value"
+    file.write_bytes(bytes(3 << 20))
+    options = ["--endpoints", cluster.endpoints, "--timeout", str(WAIT_TIMEOUT_SECONDS)]
+    assert run([*options, "put", "team/large", "--file", str(file)]) == 0
+    assert len(store.get("large").value) == 3 << 20
+
+
+def test_undo_restores_a_value_that_is_too_large_for_a_transaction(store, undo_of):
+    store.put_many({f"large/{number}": "" for number in range(9)})
+    written = store.put("large/3", bytes(3 << 20), ttl=3600)
+    expected = values(store)
+    undo = undo_of("delete", "--prefix", "large/")
+    outdated = store.revert("large/3", to=written.revision, with_ttl=True, dry_run=True)
+    assert run(undo) == 0
+    assert values(store) == expected
+    assert store.get("large/3").lease
+    store.put("large/3", "newer")
+    with pytest.raises(RevertConflict):
+        store.apply_revert(outdated)
 
 
 @pytest.mark.parametrize(("prefix", "count"), [("{atomic}", 1100), ("spread/", 30)])
