@@ -156,8 +156,8 @@ class Merge:
         The partitions had reached `log_times` by `time_us`.
         """
         end = self.target.groups[saved.group - 1]
-        # TTLs and delayed jobs depend on the log time, which stops while the cluster is down. The
-        # base is not a lower bound, because it may have been saved after `time_us`.
+        # TTLs depend on the log time, which stops while the cluster is down. The base is not a
+        # lower bound, because it may have been saved after `time_us`.
         earliest = log_times[saved.group]
         ms_until_end = (self.target.time_us - self.time_us) // 1000
         saved.log_time = max(earliest, end.log_time - ms_until_end)
