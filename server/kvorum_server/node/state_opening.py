@@ -60,7 +60,6 @@ from kvorum_server.storage.lost_state import (
     irreplaceable,
     is_readable,
     spaces_without_state,
-    stored_meta,
     take_back,
     without_states,
 )
@@ -196,14 +195,21 @@ def _is_intact(data: Path, recovered: Recovered, damage: StorageError) -> bool:
         return False
     try:
         with mirrored_with_repairs(data / STATE_DIRECTORY, data) as engine:
-            for replica in recovered.replicas.values():
-                meta = stored_meta(engine, replica.space) or MetaRow()
-                applied_min = max(replica.checkpoint_index, replica.log_start[0])
-                if meta.index < applied_min and not replica.state_lost:
-                    return False
+            _check_checkpoints(engine, recovered)
             return all(is_readable(engine, space) for space in engine.spaces())
-    except EngineDamage:
+    except (EngineDamage, DamagedRows, StateDamaged):
         return False
+
+
+def _check_checkpoints(engine: RocksEngine, recovered: Recovered) -> None:
+    """Raise StateDamaged if `engine` lacks changes that the log records as flushed."""
+    for replica in recovered.replicas.values():
+        if replica.state_lost:
+            continue
+        row = engine.get(MetaRow.key(replica.space))
+        applied = 0 if row is None else MetaRow.decode(replica.space, row).index
+        if applied < replica.checkpoint_index:
+            raise StateDamaged(replica.group, applied, replica.checkpoint_index)
 
 
 def record_corruption(config: Config, error: StorageError) -> None:
@@ -217,10 +223,16 @@ def record_corruption(config: Config, error: StorageError) -> None:
 def _open(
     config: Config, recovered: Recovered, quarantines: list[Path]
 ) -> tuple[RocksEngine, ReplicaManager]:
+    state = config.data / STATE_DIRECTORY
     make_state_directory(config.data, recovered.identity)
     with contextlib.suppress(OSError):  # the engine reports an unusable directory
-        undo_interrupted_creation(config.data / STATE_DIRECTORY)
-    engine = RocksEngine(config.data / STATE_DIRECTORY, config)
+        undo_interrupted_creation(state)
+    if any(state.glob("*.sst")):
+        # RocksDB accepts a MANIFEST that has lost its last records. Unless it is read-only, it then
+        # deletes the tables that those records listed, which may be the last copy.
+        with contextlib.closing(RocksEngine(state, config, read_only=True)) as stored:
+            _check_checkpoints(stored, recovered)
+    engine = RocksEngine(state, config)
     record_owner(config.data, recovered.identity)
     try:
         for quarantine in quarantines:

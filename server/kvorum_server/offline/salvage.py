@@ -26,10 +26,9 @@ from kvorum_server.offline.partial_state import PartialState, Row, touches
 from kvorum_server.offline.replay import rows_at
 from kvorum_server.offline.report import Findings
 from kvorum_server.offline.row_check import RowCheck
-from kvorum_server.offline.stopped_node import stopped_node, write_records
+from kvorum_server.offline.stopped_node import read_only_log, write_records
 from kvorum_server.state_machine import parse_batch
 from kvorum_server.storage.data_directory import (
-    ENGINE_FILE,
     STATE_DIRECTORY,
     lost_spaces,
     make_state_directory,
@@ -51,8 +50,10 @@ from kvorum_server.storage.lost_state import (
 )
 from kvorum_server.storage.record import (
     EntriesAppended,
+    EntrySkipped,
     HardStateChanged,
     Record,
+    ReplicaCreated,
     SnapshotInstalled,
     StateLost,
     StateRebuilt,
@@ -111,7 +112,7 @@ def salvaged(
             if donor == data.resolve():
                 continue  # already locked and read
             try:
-                _, log = stack.enter_context(stopped_node(donor))
+                log = stack.enter_context(read_only_log(donor))
             except ToolError as error:
                 raise ToolError(f"cannot use --also {donor}, so omit it: {error}") from None
             donor_bootstrap = Bootstrap.FromString(log.reading.state.bootstrap or b"")
@@ -122,11 +123,13 @@ def salvaged(
         staging = stack.enter_context(tempfile.TemporaryDirectory(prefix="salvage-", dir=data))
         engine = stack.enter_context(closing(RocksEngine(Path(staging), Config())))
         salvage = Salvage(data, check, bootstrap, engine)
-        for group, replica in sorted(check.replicas.items()):
+        for group in sorted({log.group for log in logs}):
             newest = max((log for log in logs if log.group == group), key=_recency)
-            salvage.add(replica, newest, [copy for copy in copies if copy.replica.group == group])
-        for group in sorted({log.group for log in logs} - check.replicas.keys()):
-            salvage.losses.append(f"group {group}: all keys, because {data} has no replica of it")
+            group_copies = [copy for copy in copies if copy.replica.group == group]
+            if group in check.replicas:
+                salvage.add(check.replicas[group], newest, group_copies)
+            else:
+                salvage.add_from_donors(newest, group_copies)
         yield salvage
 
 
@@ -150,10 +153,10 @@ def _copies_in(data: Path, check: LogCheck, stack: ExitStack) -> list[_Copy]:
     """Open the current and the quarantined databases of a node, and return their states."""
     copies = []
     for directory in (data / STATE_DIRECTORY, *state_quarantines(data)):
-        if not (directory / ENGINE_FILE).exists():
+        if not directory.is_dir():
             continue
         try:
-            engine = stack.enter_context(mirrored_with_repairs(directory))
+            engine = stack.enter_context(mirrored_with_repairs(directory, is_salvage=True))
         except EngineDamage:
             continue
         # Skip the states that were recorded as lost. Their rows may still exist, but be wrong.
@@ -179,6 +182,7 @@ class Salvage:
         self._check = check
         self._bootstrap = bootstrap
         self._records: list[Record] = []
+        self._own_replicas = list(check.replicas.values())
         self._lost_spaces = spaces_without_state(check.replicas)
         self._scratch_space = 1 + max(
             (replica.space for replica in check.replicas.values()), default=0
@@ -205,6 +209,37 @@ class Salvage:
         if findings.kept:
             raise ToolError(f"the state cannot be salvaged: {findings.kept[0].message}; {REMEDY}")
         self._check.replicas[replica.group] = rebuilt
+
+    def add_from_donors(self, newest: RecoveredReplica, copies: list[_Copy]) -> None:
+        """Like ``add``, for a group of which this node has no replica. If no valid state results,
+        report the group as lost.
+        """
+        group = newest.group
+        if not last_entry(newest).index:
+            return  # the donors have no data of the group either
+        # The id must be new, because the configurations in the log assign the old ones to others.
+        retired = self._check.reading.state.retired.get(group, 0)
+        empty = replace(
+            newest,
+            replica=max(newest_configuration(newest).next_replica, retired + 1),
+            space=self._scratch_space,
+            hard_state=HardState(),
+            log_start=(0, 0),
+            log_start_stamp=0,
+            entries=[],
+            checkpoint_index=0,
+        )
+        self._scratch_space += 1
+        place = group, empty.replica
+        first_record = len(self._records)
+        self._records.append(ReplicaCreated(*place, empty.space, empty.configuration))
+        self._records.append(StateLost(*place))  # StateRebuilt must follow this record
+        self._records += [EntrySkipped(*place, *mark) for mark in newest.skipped.items()]
+        try:
+            self.add(empty, newest, copies)
+        except ToolError:
+            del self._records[first_record:]
+            self.losses.append(f"group {group}: all keys, because no directory has a usable state")
 
     def _adopt(self, replica: RecoveredReplica, meta: MetaRow | None) -> RecoveredReplica:
         """Return `replica` with the state that `meta` describes, or with an empty one."""
@@ -279,7 +314,8 @@ class Salvage:
             quarantine_state(self._data, EarlierDamage(reason), self._lost_spaces)
         # This must follow the quarantine. A starting node deletes the rows of lost states from its
         # current database, so in the other order, a crash here could destroy the only copy.
-        write_records(disk, [StateLost(replica.group, replica.replica) for replica in replicas])
+        if self._own_replicas:
+            write_records(disk, [StateLost(own.group, own.replica) for own in self._own_replicas])
         make_state_directory(self._data, self._check.reading.state.identity)
         with closing(RocksEngine(state, Config())) as engine:
             for replica in replicas:

@@ -16,7 +16,7 @@ from kvorum_server.offline.report import Findings
 from kvorum_server.storage.data_directory import LOG_DIRECTORY
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DiskTooFull
-from kvorum_server.storage.filedisk import FileDisk
+from kvorum_server.storage.filedisk import FileDisk, ReadOnlyDisk
 from kvorum_server.storage.record import Record
 from kvorum_server.storage.segment import segment_number
 from kvorum_server.storage.wal import WriteAheadLog
@@ -28,25 +28,40 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
 
     Raise ToolError if the log is corrupt, or ConfigError if there is none.
     """
+    with closing(FileDisk(_log_directory(data))) as disk, _keeping_owner(data):
+        yield disk, _intact_log(disk)
+
+
+@contextmanager
+def read_only_log(data: Path) -> Iterator[LogCheck]:
+    """Like ``stopped_node``, but yield only the contents. `data` need not be writable."""
+    with closing(ReadOnlyDisk(_log_directory(data))) as disk:
+        yield _intact_log(disk)
+
+
+def _log_directory(data: Path) -> Path:
     if not (data / LOG_DIRECTORY).is_dir():
         raise ConfigError(f"{data} is not the data directory of a node: it has no {LOG_DIRECTORY}/")
-    with closing(FileDisk(data / LOG_DIRECTORY)) as disk, _keeping_owner(data):
-        findings = Findings()
-        check = LogCheck(findings, [])
-        check.run(disk, lambda done, count: None)
-        for file in check.files:
-            file.file.close()
-        if findings.kept:
-            raise ToolError(
-                f"the write-ahead log is corrupt: {findings.kept[0].line()}; nothing was changed; "
-                "run `kvorum-server verify` for details, then use another node or restore a backup"
-            )
-        if not check.files:
-            raise ConfigError(
-                f"{disk.path} contains no write-ahead log files, so no node was ever started with "
-                "this directory; check --data"
-            )
-        yield disk, check
+    return data / LOG_DIRECTORY
+
+
+def _intact_log(disk: FileDisk | ReadOnlyDisk) -> LogCheck:
+    findings = Findings()
+    check = LogCheck(findings, [])
+    check.run(disk, lambda done, count: None)
+    for file in check.files:
+        file.file.close()
+    if findings.kept:
+        raise ToolError(
+            f"the write-ahead log is corrupt: {findings.kept[0].line()}; nothing was changed; "
+            "run `kvorum-server verify` for details, then use another node or restore a backup"
+        )
+    if not check.files:
+        raise ConfigError(
+            f"{disk.path} contains no write-ahead log files, so no node was ever started with "
+            "this directory; check --data"
+        )
+    return check
 
 
 @contextmanager

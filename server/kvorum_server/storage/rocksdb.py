@@ -117,6 +117,9 @@ class RocksEngine:
     repair corruption. It raises EngineDamage, the process stops, and the node later gets new data
     from its peers.
 
+    With `is_salvage`, the database opens even if a table is missing or unreadable. Only the reads
+    that need that table then fail.
+
     Raises:
         DirectoryInUse: Another process has the directory open.
         DirectoryUnusable: The directory cannot be created or written.
@@ -127,14 +130,16 @@ class RocksEngine:
 
     clock = staticmethod(time.perf_counter)
 
-    def __init__(self, path: Path, config: Config, *, read_only: bool = False) -> None:
+    def __init__(
+        self, path: Path, config: Config, *, read_only: bool = False, is_salvage: bool = False
+    ) -> None:
         self._directory = str(path)
         self._reserve_bytes = config.disk_reserve_bytes
         self._free_bytes: Callable[[], int] | None = None
         """Returns the free disk space. None until ``guard_writes`` is called."""
         self._unchecked_bytes = 0
         """How much may be written before the free space is checked again."""
-        self._database = _open(path, config, read_only)
+        self._database = _open(path, config, read_only, is_salvage)
         self._space = SpaceGuard(self._database, config, self._set_options)
         self._cursors: WeakSet[Cursor] = WeakSet()
         self._unpinned: WeakSet[RocksSnapshot] = WeakSet()
@@ -152,7 +157,9 @@ class RocksEngine:
             self._check_format(read_only)
             if not read_only:
                 self.usable_bytes(shutil.disk_usage(path).free)  # enables compactions if they fit
-        except StorageError:
+        except StorageError as error:
+            if is_salvage and isinstance(error, EngineDamage):
+                return  # the format row is unreadable, but each replica's rows have a format too
             self.close()
             raise
 
@@ -547,7 +554,7 @@ def _failure(action: str, directory: str, error: Exception) -> Exception:
     return EngineDamage(action, directory, str(error))
 
 
-def _open(path: Path, config: Config, read_only: bool) -> Rdict:
+def _open(path: Path, config: Config, read_only: bool, is_salvage: bool) -> Rdict:
     """Open the database at `path`, or raise a StorageError."""
     try:
         str(path).encode()
@@ -563,6 +570,7 @@ def _open(path: Path, config: Config, read_only: bool) -> Rdict:
     if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         raise DirectoryUnusable(str(path), "permission denied")
     options = _options(config)
+    options.set_paranoid_checks(not is_salvage)
     if shutil.disk_usage(path).free < config.disk_reserve_bytes:
         # The engine will start holding rows, and only a memtable without a Bloom filter can grow.
         options.set_memtable_prefix_bloom_ratio(0)

@@ -44,12 +44,14 @@ def mirrored(directory: Path, scratch: Path | None = None) -> Iterator[RocksEngi
 
 
 @contextmanager
-def mirrored_with_repairs(directory: Path, scratch: Path | None = None) -> Iterator[RocksEngine]:
+def mirrored_with_repairs(
+    directory: Path, scratch: Path | None = None, *, is_salvage: bool = False
+) -> Iterator[RocksEngine]:
     """Like `mirrored`, but as if `repair` had been called.
 
     The repairs may restore an earlier state, so the caller must compare the state with the log.
     """
-    with _opened_mirror(directory, scratch, _repairs(directory, scratch)) as engine:
+    with _opened_mirror(directory, scratch, _repairs(directory, scratch), is_salvage) as engine:
         yield engine
 
 
@@ -84,7 +86,7 @@ def _repairs(directory: Path, scratch: Path | None) -> dict[str, bytes]:
     # a power loss, CURRENT may therefore name a missing file. The previous MANIFEST then still
     # exists, possibly beside unfinished ones, so use the newest one that opens.
     pointers = [f"{manifest.name}\n".encode() for manifest in manifests]
-    if (directory / ENGINE_FILE).exists() and _read(directory / ENGINE_FILE) not in pointers:
+    if not (directory / ENGINE_FILE).exists() or _read(directory / ENGINE_FILE) not in pointers:
         for pointer in reversed(pointers):
             candidate = repairs | {ENGINE_FILE: pointer}
             with suppress(EngineDamage), _opened_mirror(directory, scratch, candidate):
@@ -94,18 +96,22 @@ def _repairs(directory: Path, scratch: Path | None) -> dict[str, bytes]:
 
 @contextmanager
 def _opened_mirror(
-    directory: Path, scratch: Path | None, replaced: dict[str, bytes]
+    directory: Path, scratch: Path | None, replaced: dict[str, bytes], is_salvage: bool = False
 ) -> Iterator[RocksEngine]:
     with tempfile.TemporaryDirectory(prefix="kvorum-mirror-", dir=scratch) as name:
         mirror = Path(name)
+        for file_name, content in replaced.items():
+            (mirror / file_name).write_bytes(content)
         for file in directory.iterdir():
             if file.name in replaced:
-                (mirror / file.name).write_bytes(replaced[file.name])
-            elif file.name in _COPIED:
+                continue
+            if file.name in _COPIED:
                 (mirror / file.name).write_bytes(_read(file))
             elif file.is_file():
                 (mirror / file.name).symlink_to(file.resolve())
-        with closing(RocksEngine(mirror, Config(), read_only=True)) as engine:
+        with closing(
+            RocksEngine(mirror, Config(), read_only=True, is_salvage=is_salvage)
+        ) as engine:
             yield engine
 
 

@@ -10,6 +10,7 @@ import re
 import shutil
 import signal
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -18,6 +19,7 @@ from kvorum_proto.command_pb2 import CommandBatch, DeleteRange, Put, Range, Subm
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
+from kvorum_server.node.state_opening import open_directory
 from kvorum_server.offline import ToolError
 from kvorum_server.offline.log_check import last_entry
 from kvorum_server.offline.new_cluster import force_new_cluster
@@ -25,9 +27,10 @@ from kvorum_server.offline.replay import replayed_partition, rows_at
 from kvorum_server.offline.salvage import salvaged
 from kvorum_server.offline.stopped_node import stopped_node, write_records
 from kvorum_server.offline.verify import verify
+from kvorum_server.storage.errors import StateBeyondRepair
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.record import EntriesAppended, StateLost
-from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rocksdb import END, RocksEngine
 from kvorum_server.storage.rows import Table, escape, table_prefix
 from kvorum_server.storage.state_files import intact_bytes
 from kvorum_server.types import Entry, EntryKind
@@ -158,6 +161,21 @@ async def test_recover_keeps_the_writes_that_only_the_logs_of_other_nodes_have(t
             assert await kv.get("late")
 
 
+@pytest.mark.parametrize("options", [(), OPTIONS], ids=["whole log", "compacted log"])
+async def test_recover_keeps_a_partition_that_only_another_node_has(tmp_path, options):
+    options = [*options, "--partitions", "2", "--replicas", "1"]
+    async with running_cluster(tmp_path, 2, options=options) as cluster:
+        async with cluster.client() as kv:
+            for first in range(0, len(KEYS), 20):
+                keys = KEYS[first : first + 20]
+                await asyncio.gather(*(kv.put(key, value_of(key)) for key in keys))
+        cluster.end()
+        node, donor = cluster.nodes
+        assert "EVERYTHING" not in recover(node.data, donors=[donor.data])
+        node.start()
+        assert await stored_keys(cluster) == KEYS
+
+
 async def test_restart_takes_back_a_quarantined_state_that_is_readable_again(tmp_path):
     async with running_cluster(tmp_path, options=OPTIONS) as cluster:
         await quarantine_everywhere(cluster)
@@ -231,6 +249,53 @@ async def test_single_node_starts_if_the_new_manifest_is_lost_but_current_names_
     (node.data / "state/CURRENT").write_text("MANIFEST-000901\n")
     node.start()
     assert await stored_keys(single) == KEYS
+
+
+def test_single_node_starts_if_current_is_missing(single):
+    (node,) = single.nodes
+    (node.data / "state/CURRENT").unlink()
+    open_and_close(node.data)
+    assert verify(node.data, lambda *_: None).is_clean
+
+
+def open_and_close(data):
+    """Open the directory `data` as a starting node does."""
+    log, engine, _ = open_directory(Config(data=data), may_join=False, found=lambda *_: None)
+    engine.close()
+    log.close()
+
+
+def test_start_with_a_truncated_manifest_deletes_no_table(single):
+    data = single.nodes[0].data
+    (manifest,) = data.glob("state/MANIFEST-*")
+    content = manifest.read_bytes()
+    tables = set(data.glob("state/*.sst"))
+    # RocksDB accepts a MANIFEST that ends early. One of these describes an empty database.
+    for size in sorted({intact_bytes(content[:end]) for end in range(200)}):
+        manifest.write_bytes(content[:size])
+        with pytest.raises(StateBeyondRepair):
+            open_and_close(data)
+        assert set(data.glob("state/*.sst")) == tables
+
+
+@pytest.mark.parametrize("damage", ["missing", "footer", "format row"])
+def test_salvage_reads_around_a_table_that_prevents_the_start(single, damage):
+    data = single.nodes[0].data
+    with closing(RocksEngine(data / "state", Config())) as engine:
+        # Spread the rows over many tables, as in a large database.
+        engine.write(dict(engine.scan(b"", END)))
+        engine._database.set_options({"target_file_size_base": "50000"})
+        engine._database.compact_range(None, None)
+    marker = b"format" if damage == "format row" else value_of(KEYS[201])[100:130]
+    table = max(table for table in data.glob("state/*.sst") if marker in table.read_bytes())
+    content = bytearray(table.read_bytes())
+    content[-1 if damage == "footer" else content.index(marker)] ^= 1
+    table.write_bytes(content)
+    if damage == "missing":
+        table.unlink()
+    losses, rows = salvaged_values(data, KEYS)
+    assert list(rows) == [key for key in KEYS if not is_named(key, "\n".join(losses))]
+    assert len(rows) > len(KEYS) // 2
 
 
 async def test_manifest_that_lacks_flushed_tables_is_left_unchanged(single):
@@ -420,6 +485,17 @@ def test_state_with_a_contradiction_is_used_only_as_a_reported_last_resort(singl
     (data / "state").rename(data / "quarantine-state-1")
     assert "no event row holds revision 7" in salvaged_values(data, [])[0][-1]
     assert salvaged_values(data, [], [donor])[0] == []
+
+
+def test_donor_need_not_be_writable(single, tmp_path):
+    data, donor = single.nodes[0].data, tmp_path / "donor"
+    shutil.copytree(data, donor, ignore=shutil.ignore_patterns("LOCK"))
+    files = set(donor.rglob("*"))
+    for file in filter(Path.is_file, files):
+        file.chmod(0o400)
+    flip(data, KEYS[100])
+    assert salvaged_values(data, [], [donor])[0] == []
+    assert set(donor.rglob("*")) == files  # root ignores the permissions
 
 
 def test_donor_with_a_corrupt_log_is_named(single, tmp_path):
