@@ -17,7 +17,7 @@ class DeadlineHeap:
     entries there. Until it has finished, both heaps are searched.
     """
 
-    __slots__ = ("_heap", "_leases", "_moved", "_old")
+    __slots__ = ("_excess_max", "_heap", "_leases", "_moved", "_old")
 
     def __init__(self, leases: dict[int, LeaseState]) -> None:
         self._leases = leases
@@ -26,6 +26,8 @@ class DeadlineHeap:
         self._old: list[tuple[int, int]] = []
         self._moved: set[int] = set()
         """The leases whose entry in `_old` has been moved, so that duplicates are dropped."""
+        self._excess_max = 0
+        """By how many entries the heap may exceed its usual limit while it is being cleaned."""
 
     def entries(self) -> list[tuple[int, int]]:
         return self._heap + self._old
@@ -49,10 +51,13 @@ class DeadlineHeap:
         """Examine up to `count` entries, if more than half of all entries were useless."""
         if not self._old:
             self._moved.clear()
+            self._excess_max = 0
             if len(self._heap) <= 2 * len(self._leases) + SLACK:
                 return
             self._old = self._heap
             self._heap = []
+            # Cleaning outpaces the pushes, so the heap at most doubles before it has finished.
+            self._excess_max = 2 * len(self._old)
         for _ in range(min(count, len(self._old))):
             # Removing the last item of the list keeps the rest a heap.
             identity = self._old.pop()[1]
@@ -62,3 +67,8 @@ class DeadlineHeap:
                 self.push(lease.deadline, identity)
         if not self._old:
             self._moved.clear()
+
+    def check_invariants(self) -> None:
+        """Raise AssertionError if ``clean`` has not kept up with the useless entries."""
+        size_max = 2 * len(self._leases) + SLACK + self._excess_max
+        assert len(self._heap) + len(self._old) <= size_max, "the heap is too large"

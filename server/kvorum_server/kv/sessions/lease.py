@@ -15,7 +15,12 @@ from heapq import merge
 from itertools import islice
 
 from kvorum_proto.command_pb2 import CommandBatch, ErrorCode, LeaseKeepAlive, Put, Submission
-from kvorum_proto.levels import DISTINCT_IDS_LEVEL, EXPIRING_KEYS_LEVEL, EXPIRY_HISTORY_LEVEL
+from kvorum_proto.levels import (
+    DISTINCT_IDS_LEVEL,
+    EXPIRING_KEYS_LEVEL,
+    EXPIRY_HISTORY_LEVEL,
+    MANY_PARTITIONS_LEVEL,
+)
 from kvorum_server.cluster_limits import RAISE_REMEDY, STEP_KEYS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
@@ -37,8 +42,8 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-ID_OFFSET_BITS = 42
-"""The position of the partition's number in a generated lease id."""
+ID_OFFSET_BITS = 36
+"""The low bits of a generated lease id that do not depend on the partition."""
 
 HEAP_POPS_MAX = 4096
 """The deadline heap entries that one search for expired leases, or one cleaning, examines."""
@@ -73,11 +78,15 @@ TIMESTAMP_PAYLOAD = CommandBatch(submissions=[timestamp_command()]).SerializeToS
 def id_offset_of(group: int, level: int) -> int:
     """Return the offset that keeps the generated lease ids of different partitions distinct."""
     # A client sends a revocation to all partitions, so two unrelated leases with the same id would
-    # both be revoked. Offsets repeat after 1024 partitions, so that ids stay below 2**53, up to
-    # which JSON parsers represent integers exactly.
+    # both be revoked.
     if level < DISTINCT_IDS_LEVEL:
         return 0
-    return ((group - 1) % 1024) << ID_OFFSET_BITS
+    # Ids must stay below 2**53, up to which JSON parsers represent integers exactly. The first
+    # 1,024 partitions are 64 steps apart, and further partitions use the steps between them.
+    step, position = divmod(group - 1, 1024)
+    if level < MANY_PARTITIONS_LEVEL:
+        step = 0
+    return (64 * position + step) << ID_OFFSET_BITS
 
 
 class LeaseTable:
@@ -600,6 +609,7 @@ class LeaseTable:
         assert self.owners.by_user == _owners_of(self._leases).by_user, "the owner index is stale"
         # The heap depends on the order of past changes, so it cannot be compared with one built
         # from storage. Check its properties instead.
+        self._heap.check_invariants()
         heap_deadlines: dict[int, int] = {}
         for deadline, identity in self._heap.entries():
             heap_deadlines[identity] = min(deadline, heap_deadlines.get(identity, deadline))

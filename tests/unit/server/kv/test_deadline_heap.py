@@ -35,6 +35,7 @@ def test_every_expired_lease_is_found_and_useless_entries_are_dropped(seed):
         if random.random() < 0.2:
             expired = {identity for identity, state in leases.items() if state.deadline <= now}
             assert due(heap, leases, now) == expired
+        heap.check_invariants()
         assert len(heap.entries()) <= 3 * 100 + SLACK
 
 

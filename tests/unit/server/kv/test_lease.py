@@ -7,7 +7,7 @@ from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID
 from kvorum_server.kv.sessions.deadline_heap import SLACK
-from kvorum_server.kv.sessions.lease import HEAP_POPS_MAX
+from kvorum_server.kv.sessions.lease import HEAP_POPS_MAX, id_offset_of
 from kvorum_server.storage.rows import DamagedRows, escape, table_prefix
 from kvorum_server.storage.rows import Table as Rows
 from tests.unit.server.kv.lease_setup import Table
@@ -136,3 +136,19 @@ def test_rejections_have_specific_error_codes() -> None:
     leases.end(1)
     with pytest.raises(Rejection, match="lease 1 has expired or was revoked"):
         leases.check_key(1, 1)
+
+
+def test_invariant_check_detects_a_heap_that_was_not_cleaned() -> None:
+    table = Table()
+    table.grant(1, 100)
+    for _ in range(2 + SLACK):
+        table.leases._heap.push(100, 1)
+    with pytest.raises(AssertionError, match="the heap is too large"):
+        table.leases.check_invariants()
+
+
+def test_every_partition_has_its_own_id_offset_from_level_8() -> None:
+    offsets = [id_offset_of(group, 8) for group in range(1, 65_537)]
+    assert len(set(offsets)) == len(offsets)
+    assert max(offsets) < 2**52
+    assert [id_offset_of(group, 7) for group in range(1, 2049)] == offsets[:1024] * 2
