@@ -6,6 +6,7 @@ them again and delete the corrupt segment.
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 
 from kvorum_server.node.log_writer import LogWriter
 from kvorum_server.replica.replica import Replica
@@ -51,7 +52,7 @@ class LogChecks:
             self._due_at = now + INTERVAL_SECONDS
             self._compared_index = compared_index
             self._is_running = True
-            self._check_before(self._wal.durable_end.segment + 1)
+            self._check_before(self._wal.segment_numbers.stop)
 
     def _check_before(self, number: int) -> None:
         """Check the segments below `number`, newest first, because replacing a segment also
@@ -63,19 +64,21 @@ class LogChecks:
             if check is None:
                 self._is_running = False
             else:
-                self._run(check.steps(), lambda: self._checked(check))
+                checked = partial(self._checked, check)
+                self._run(check.steps(), lambda: self._writer.between_syncs(checked))
 
         self._writer.between_syncs(begin)
 
     def _checked(self, check: SegmentCheck) -> None:
-        if check.error:
+        # The log may have deleted the segment during the check.
+        if check.error and check.number in self._wal.segment_numbers:
             self._log.error("log damaged", reason=check.error)
             self._writer.when_current(lambda: self._replace(check.number))
         else:
             self._check_before(check.number)
 
     def _replace(self, number: int) -> bool:
-        """Make the segments up to `number` obsolete. Return False to be called again later."""
+        """Supersede the segment `number`. Return False to be called again later."""
         logs: dict[GroupId, tuple[Entry, ...]] = {}
         for group, replica in self._replicas.items():
             log = replica.consensus.log
@@ -86,5 +89,5 @@ class LogChecks:
         except NoSpaceLeft:
             return False
         self._log.info("log rewritten", up_to_segment=number)
-        self._is_running = False
+        self._check_before(number)  # the older segments remain if this one was a spare
         return True

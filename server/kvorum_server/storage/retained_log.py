@@ -5,7 +5,7 @@ temporary files, so a node deletes it at startup, even after a downgrade.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 
 from kvorum_server.storage.disk import Disk, DiskFile
 from kvorum_server.storage.errors import CorruptRecord
@@ -45,13 +45,14 @@ class RetainedSegments:
 
     def retain_or_remove(self, segment: SegmentFile) -> None:
         """Take `segment` out of the log. The caller must sync the directory."""
-        if self._is_needed(segment.number):
-            self._disk.rename(segment.name, retained_name(segment.number))
-            self.sizes[segment.number] = segment.size_bytes
-            self.size_bytes += segment.size_bytes
-        else:
+        with suppress(FileNotFoundError):  # the log also supersedes a segment that is missing
+            if self._is_needed(segment.number):
+                self._disk.rename(segment.name, retained_name(segment.number))
+                self.sizes[segment.number] = segment.size_bytes
+                self.size_bytes += segment.size_bytes
+                return
             self._disk.remove(segment.name)
-            self._live.forget(segment.number)
+        self._live.forget(segment.number)
 
     def unneeded(self) -> list[int]:
         """Return the numbers of the retained segments that no follower needs."""

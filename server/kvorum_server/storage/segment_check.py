@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from errno import EIO
+from errno import EIO, ENOENT
 
 from kvorum_server.storage.disk import DiskFile
 from kvorum_server.storage.errors import CorruptRecord, NewerFormat
@@ -28,10 +28,9 @@ class SegmentCheck:
                 data = file.read(0, file.size())
             check_prefix(data, self.number)
             yield from self._check_writes(data)
-        except FileNotFoundError:
-            return  # the log has deleted the segment since this check was created
         except OSError as error:
-            if error.errno == EIO:  # others, such as a lack of descriptors, are not corruption
+            # Other errors, such as a lack of descriptors, are not corruption.
+            if error.errno in (EIO, ENOENT):
                 self.error = f"{segment_name(self.number)}: {error.strerror}"
         except (CorruptRecord, NewerFormat) as error:
             self.error = f"{segment_name(self.number)}: {error}"

@@ -187,6 +187,11 @@ class WriteAheadLog:
         """The names of the segments that contain data, oldest first."""
         return tuple(segment.name for segment in self._segments)
 
+    @property
+    def segment_numbers(self) -> range:
+        """The numbers of all segments that a start would read, including the spare ones."""
+        return range(self._segments[0].number, self._segments[-1].number + len(self._spares) + 1)
+
     def append(self, records: Sequence[Record]) -> None:
         """Write `records` atomically to the page cache. They are durable after the next ``sync``.
 
@@ -252,9 +257,14 @@ class WriteAheadLog:
     def begin_check(self, number: int) -> SegmentCheck | None:
         """Return a check of the segment `number`, or None if the log no longer has it."""
         self._check_usable()
-        if not self._segments[0].number <= number <= self._durable.segment:
+        if number not in self.segment_numbers:
             return None
-        end = self._durable.offset if number == self._durable.segment else self._live.ends[number]
+        if number < self._durable.segment:
+            end = self._live.ends[number]
+        elif number == self._durable.segment:
+            end = self._durable.offset
+        else:
+            end = PREFIX_BYTES  # a start rejects even a spare segment if its header is corrupt
         return SegmentCheck(partial(self._disk.open, segment_name(number)), number, end)
 
     def supersede(self, number: int, logs: Mapping[GroupId, tuple[Entry, ...]]) -> bool:
@@ -265,6 +275,10 @@ class WriteAheadLog:
         NoSpaceLeft as ``append`` does.
         """
         self._check_usable()
+        if number > self._end.segment:  # a spare has no entries, and the next sync recreates it
+            while number in self.segment_numbers:
+                self.release_spare()
+            return True
         records: list[Record] = []
         for group, replica in self._state.replicas.items():
             entries = logs.get(group, ())
@@ -452,7 +466,8 @@ class WriteAheadLog:
         try:
             self._extent.lower(self._durable_boot, newest.number - 1)
             newest.file.close()
-            self._disk.remove(newest.name)
+            with contextlib.suppress(FileNotFoundError):  # ``supersede`` replaces a missing file
+                self._disk.remove(newest.name)
             self._disk.sync_directory()
         except OSError as error:
             self._failed = True

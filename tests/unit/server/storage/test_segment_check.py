@@ -45,3 +45,25 @@ def test_log_opens_whole_after_a_corrupt_segment_is_superseded(tmp_path, seed):
         log, recovered = opened(disk)
         log.close()
     assert tuple(recovered.replicas[1].entries) == live
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("position", [0, -3, -2, -1], ids=["old", "current", "spare", "last spare"])
+def test_segment_without_a_valid_header_is_replaced(tmp_path, position, is_deleted):
+    live = entries(1, 20, size=500).entries
+    with closing(FileDisk(tmp_path)) as disk:
+        with closing(log_of_one_group(disk)) as log:
+            for entry in live:
+                persisted(log, entries(entry.index, entry.index, size=500))
+            log.retained.needed_after = {1: 0}
+            path = sorted(tmp_path.glob("*.wal"))[position]
+            path.write_bytes(b"?" + path.read_bytes()[1:])
+            if is_deleted:
+                path.unlink()
+            assert has_error(log.begin_check(int(path.stem)))
+            assert log.supersede(int(path.stem), {1: live})
+            log.sync()
+            log.check_invariants()
+        log, recovered = opened(disk)
+        log.close()
+    assert tuple(recovered.replicas[1].entries) == live
