@@ -117,6 +117,9 @@ class DiskSpace:
 
     def _undo_budget(self, now: int, volume_bytes: int) -> int:
         readings = self._spare_readings
+        if not readings:
+            # A shortage at startup may have just begun, so assume that the whole budget fitted.
+            readings.append((now, 2 * self._config.undo_bytes_max))
         readings.append((now, self.status.free_bytes - self.status.resume_bytes))
         while readings[0][0] < now - SHORTAGE_MS:
             readings.popleft()

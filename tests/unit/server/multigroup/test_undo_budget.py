@@ -42,6 +42,19 @@ def test_brief_shortage_of_space_keeps_the_history():
     assert write(machine, [b"a"]) == retained + 1
 
 
+def test_brief_shortage_of_space_at_startup_keeps_the_history():
+    machine = alone(SHORT)
+    retained = write(machine, [b"a"] * 30)
+    free_bytes = machine.free_bytes
+    machine.crash()
+    machine.free_bytes = 0
+    machine.start()
+    machine.tick(SHORTAGE_MS // SHORT.tick_ms // 2)
+    machine.free_bytes = free_bytes
+    machine.tick(11)
+    assert write(machine, [b"a"]) == retained + 1
+
+
 def test_history_uses_a_tenth_of_the_quota_and_yields_to_keys():
     machine = alone(replace(SHORT, storage_quota_bytes=230_000))
     assert write(machine, [b"a"] * 30) == 10
