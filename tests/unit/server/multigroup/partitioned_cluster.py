@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
+from kvorum_server.config import Config
 from kvorum_server.events import (
     PeerConnected,
     PeerDisconnected,
@@ -37,8 +38,10 @@ RAISE_LEVEL = wire.Submission(raise_level=wire.RaiseLevel(level=6))
 class PartitionedCluster(Trio):
     """Four nodes that share the partitions, by default four."""
 
-    def __init__(self, partitions: int = PARTITIONS, replicas: int = REPLICAS) -> None:
-        super().__init__(QUICK, 4, partitions=partitions, replicas=replicas)
+    def __init__(
+        self, partitions: int = PARTITIONS, replicas: int = REPLICAS, config: Config = QUICK
+    ) -> None:
+        super().__init__(config, 4, partitions=partitions, replicas=replicas)
         self.partitions = range(1, partitions + 1)
 
     def up(self) -> list[Machine]:

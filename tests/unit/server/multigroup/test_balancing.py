@@ -218,6 +218,13 @@ def test_partitions_of_absent_node_move_away_and_back() -> None:
     cluster.until(cluster.is_led_as_preferred)
 
 
+def test_absence_limit_below_one_tick_does_not_mean_never() -> None:
+    cluster = PartitionedCluster(config=replace(QUICK, node_absence_ms_max=1))
+    cluster.until(cluster.is_led_as_preferred)
+    cluster.lose(cluster.named(44))
+    cluster.until(lambda: cluster.loads() == {11: 4, 22: 4, 33: 4})
+
+
 def test_restarted_node_reports_zone_and_weight() -> None:
     cluster = settled()
     moved = cluster.named(22)

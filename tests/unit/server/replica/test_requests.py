@@ -1,11 +1,14 @@
 """Client requests to a replica, and the node's internal commands."""
 
+from dataclasses import replace
+
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import Received, Ticked
 from kvorum_server.replica.reads import LOCKED_MS_MAX
 from kvorum_server.replica.requests import THIS_NODE, Requests
 from kvorum_server.types import Envelope, GroupAnswer, GroupCall
 from tests.unit.server.multigroup.manager_setup import (
+    CONFIG,
     GROUP,
     Machine,
     alone,
@@ -49,6 +52,24 @@ def test_internal_commands_proceed_while_clients_write() -> None:
     requests(machine).submit_own(compact())
     machine.turn(Ticked(machine.free_bytes))
     assert machine.replica.consensus.last[0] == machine.replica.applied[0] + 2
+
+
+def test_follow_ups_are_batched_under_the_raised_limits() -> None:
+    machine = alone(replace(CONFIG, range_keys_max=1))
+    for lease in (1, 2):
+        machine.propose(wire.Submission(lease_grant={"lease": lease, "ttl_ms": 60_000}))
+        for name in (b"a", b"b"):
+            machine.propose(wire.Submission(put={"key": name * lease, "lease": lease}))
+    machine.tick(2)
+    before = machine.replica.applied[0]
+    # Under the old limit, each revocation would need a sweep, and so an entry of its own.
+    requests(machine).set_limits(replace(CONFIG, range_keys_max=2))
+    for lease in (1, 2):
+        revoke = wire.Submission(lease_revoke={"lease": lease})
+        requests(machine).queue_follow_up(b"%d" % lease, revoke, 2, is_urgent=True)
+    machine.ask(get(b"a"))  # a tick would restore the limits of the catalog
+    machine.settle()
+    assert machine.replica.applied[0] == before + 1
 
 
 def test_deposed_leader_fails_pending_requests() -> None:
