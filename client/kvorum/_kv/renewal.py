@@ -27,6 +27,7 @@ class KeptAliveLease:
     """
 
     __slots__ = (
+        "before_close",
         "ended",
         "expires_at",
         "group",
@@ -46,6 +47,8 @@ class KeptAliveLease:
         self.lease = lease
         self.ttl = ttl
         self.ended = ended
+        self.before_close: Callable[[], object] | None = None
+        """Called before a closing client revokes the lease."""
         self.is_kept = False
         """Whether `Renewals` renews the lease, which is neither lost nor released."""
         self.is_overdue = False

@@ -9,7 +9,7 @@ A claim is a txn that checks that the job is still free. The reads before it the
 for transactions, and a client that dies during a commit does not stop the other consumers.
 """
 
-from asyncio import CancelledError
+from asyncio import CancelledError, Future
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -223,20 +223,29 @@ class Claims:
 
         The job was never handed to the application, so its delivery must not count.
         """
+        for job in jobs:
+            self.uncount(job, lease)
+
+    def uncount(
+        self, job: bytes, lease: int, *conditions: wire.Compare
+    ) -> Future[wire.TxnResult] | None:
+        """Free `job` and decrement its deliveries, if `lease` has claimed it and `conditions` hold.
+
+        The txn outlives the calling task. Return its future, or None if it cannot be sent.
+        """
         caller = self._client.caller
         keys = self._keys
         table = caller.dispatcher.table
         if table is None:  # the client was closed or forked
-            return
-        route = caller.dispatcher.route(table.group_of(keys.job))
-        for job in jobs:
-            command = Submission()
-            txn = command.txn
-            txn.compares.add(key=keys.held + job, lease=lease)
-            txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=-1))
-            # This makes the txn safe to apply twice.
-            txn.success.add().delete.key = keys.held + job
-            caller.send_and_forget(route, command, TXN)
+            return None
+        command = Submission()
+        txn = command.txn
+        txn.compares.add(key=keys.held + job, lease=lease)
+        txn.compares.extend(conditions)
+        txn.success.add(increment=wire.Increment(key=keys.deliveries + job, by=-1))
+        # This makes the txn safe to apply twice.
+        txn.success.add().delete.key = keys.held + job
+        return caller.send_and_forget(caller.route(table, keys.job), command, TXN)
 
     async def _expects_job(self, contender: Contender) -> bool:
         """Return whether a job is free for `contender`, or a transaction may have added one."""

@@ -5,10 +5,11 @@ disappears with its lease, and the job is free again with its position and deliv
 the fallback for every error here, so a job is never lost.
 """
 
-from asyncio import CancelledError
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from traceback import format_exception_only
 
 from kvorum._core.results import TXN
@@ -22,7 +23,7 @@ from kvorum._recipes.job_keys import Keys
 from kvorum._recipes.job_schedule import Schedule, leader_time_ms
 from kvorum._recipes.job_timer import TakeTimer
 from kvorum._types import Duration
-from kvorum_proto.command_pb2 import CommandBatch
+from kvorum_proto.command_pb2 import CommandBatch, Compare, TxnResult
 from kvorum_proto.levels import RETRYING_QUEUES_LEVEL
 
 PAUSE_MS_MAX = 600_000
@@ -34,7 +35,7 @@ WARNING_DELIVERIES = 5
 """The delivery at which a queue without retry options logs a warning."""
 UNFINISHED = b"the job has used its deliveries; its last consumer may have crashed"
 UNCOUNTED_MAX = 3
-"""The number of cancellations of a job that do not count as failures. Without a limit, a job that
+"""The number of interruptions of a job that do not count as failures. Without a limit, a job that
 always exceeds its worker's time limit would be delivered indefinitely.
 """
 
@@ -99,7 +100,12 @@ class Deliveries:
                 if not 0 < policy.deliveries_max < taken.deliveries:
                     break
                 await self._give_up(taken)
-        if taken.deliveries == WARNING_DELIVERIES and not policy.is_set:
+        if policy.is_set:
+            kept_lease = taken.contender.kept_lease
+            kept_lease.before_close = partial(
+                self._uncount, taken.job, kept_lease.lease, taken.deliveries
+            )
+        elif taken.deliveries == WARNING_DELIVERIES:
             caller.environment.log.warning(
                 "job %d of the queue %s keeps failing and delays the jobs behind it; pass "
                 "retry_delay and deliveries_max to kv.queue()",
@@ -110,8 +116,9 @@ class Deliveries:
 
     async def _give_up(self, taken: Taken) -> None:
         """Mark a job as failed, because this claim exceeds `deliveries_max`."""
+        uncount = Increment(self.keys.deliveries + taken.job, -1)
         try:
-            await self._end(taken, [*self.keys.fail(taken.job, UNFINISHED), self._uncount(taken)])
+            await self._end(taken, [*self.keys.fail(taken.job, UNFINISHED), uncount])
         except (DeadlineExceeded, UnknownOutcome):
             pass  # the next claim tries again, and reports an outage as `Unavailable`
         finally:
@@ -126,19 +133,26 @@ class Deliveries:
 
     async def give_back(self, taken: Taken, error: BaseException) -> None:
         """Apply the policy to a job whose delivery has ended with `error`."""
+        if not (self._policy.is_set and taken.contender.is_held):
+            return
+        kept_lease = taken.contender.kept_lease
+        kept_lease.before_close = None
         # The caller is about to raise `error`, which a failure here must not replace.
         with suppress(KvorumError):
-            if taken.contender.is_held and (changes := await self._after(taken, error)):
+            if _is_cancellation(error):
+                response = self._uncount(taken.job, kept_lease.lease, taken.deliveries)
+                if response is None:
+                    return
+                await asyncio.wait([response])  # a second cancellation does not cancel the txn
+                if response.result().succeeded:
+                    return
+            if changes := await self._after(taken, error):
                 await self._end(taken, changes)
                 Schedule.of(self.client, self.keys).invalidate()
 
     async def _after(self, taken: Taken, error: BaseException) -> list[Operation]:
         """Return the changes to a job after `error`; none if it simply becomes free again."""
         policy = self._policy
-        if not policy.is_set:
-            return []
-        if _is_cancellation(error) and await self._may_uncount(taken):
-            return [self._uncount(taken)]
         if 0 < policy.deliveries_max <= taken.deliveries:
             return self.keys.fail(taken.job, _text_of(error))
         if not policy.delay_ms:
@@ -148,15 +162,16 @@ class Deliveries:
         now_ms = await leader_time_ms(self.client, self.keys, None)
         return self.keys.delay(taken.job, now_ms + pause_ms, _text_of(error))
 
-    async def _may_uncount(self, taken: Taken) -> bool:
-        """Return whether fewer than `UNCOUNTED_MAX` deliveries of the job were not counted."""
-        counter = await self.client.get(self.keys.deliveries + taken.job)
+    def _uncount(self, job: bytes, lease: int, deliveries: int) -> asyncio.Future[TxnResult] | None:
+        """Call `Claims.uncount` for an interrupted delivery, with the limit `UNCOUNTED_MAX`."""
         # Every claim adds 1 to the counter's value and version. Undoing a claim subtracts 1 from
         # the value, and adds 1 to the version.
-        return counter is not None and (counter.version - taken.deliveries) // 2 < UNCOUNTED_MAX
-
-    def _uncount(self, taken: Taken) -> Increment:
-        return Increment(self.keys.deliveries + taken.job, -1)
+        is_below_limit = Compare(
+            key=self.keys.deliveries + job,
+            relation=Compare.LESS,
+            version=deliveries + 2 * UNCOUNTED_MAX,
+        )
+        return self._claims.uncount(job, lease, is_below_limit)
 
     async def _end(
         self, taken: Taken, changes: Sequence[Operation], timeout: float | None = None
@@ -195,7 +210,7 @@ def _is_cancellation(error: BaseException) -> bool:
         return is_from_signal_handler(error)
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_cancellation, error.exceptions))
-    return isinstance(error, (CancelledError, KeyboardInterrupt))
+    return isinstance(error, (asyncio.CancelledError, KeyboardInterrupt))
 
 
 def _text_of(error: BaseException) -> bytes:
