@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
-from kvorum._errors import KvorumError
 from kvorum._io.caller import Caller
 from kvorum._kv.fence import Fence
 
@@ -19,9 +18,9 @@ class Completion:
     does not delete the job.
     """
     is_committed: bool = False
-    failure: KvorumError | None = None
-    """The retryable error of the latest transaction. If it is set, the exit of the job's `with`
-    block returns the job to the queue.
+    failure: BaseException | None = None
+    """The error of the latest transaction, unless catching it counts as handling the job. If it is
+    set, the exit of the job's `with` block returns the job to the queue.
     """
 
 

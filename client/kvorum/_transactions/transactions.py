@@ -555,7 +555,7 @@ class Transaction:
             return
         try:
             await self._conclude()
-        except UnknownOutcome as failure:
+        except (UnknownOutcome, asyncio.CancelledError) as failure:
             # The transaction may still commit, so it stays counted in `Completion.transactions`.
             for completion in self._completions:
                 completion.failure = failure
@@ -575,12 +575,10 @@ class Transaction:
             completion.transactions -= 1
             self._returned.append(completion)
         # If the application catches its own error or one in `_ABOUT_THE_DATA`, it has handled the
-        # job. After any other error, the job must be delivered again.
-        failure = None
-        if isinstance(error, KvorumError) and not isinstance(error, _ABOUT_THE_DATA):
-            failure = error
+        # job. After any other error, such as a time limit, the job must be delivered again.
+        is_failure = isinstance(error, KvorumError) and not isinstance(error, _ABOUT_THE_DATA)
         for completion in self._returned:
-            completion.failure = failure
+            completion.failure = error if is_failure or is_interrupt(error) else None
 
     async def _conclude(self) -> None:
         """End a transaction whose block has raised no exception."""

@@ -51,6 +51,11 @@ async def fail(queue, error=None):
     return value
 
 
+async def hang(queue):
+    async with queue.take():
+        await asyncio.sleep(60)
+
+
 async def states(queue):
     return [(job.value, job.state, job.deliveries) async for job in queue.jobs()]
 
@@ -106,11 +111,26 @@ def test_only_a_cancellation_keeps_the_deliveries_of_a_job(error, expected):
     run_client(program)
 
 
-def test_time_limit_around_the_block_does_not_retry_a_job_forever():
-    async def hang(queue):
-        async with queue.take():
-            await asyncio.sleep(60)
+@pytest.mark.parametrize("cancellations", [0, 1, 2])
+def test_worker_that_stops_without_awaiting_its_task_keeps_the_deliveries(cancellations):
+    async def program(process):
+        async with process.client() as kv:
+            await kv.queue("q").put("job")
+            working = asyncio.create_task(hang(kv.queue("q", deliveries_max=1)))
+            await asyncio.sleep(1)
+            for _ in range(cancellations):  # AnyIO cancels a task again at every await
+                await asyncio.sleep(0)
+                working.cancel()
+            if cancellations == 2:
+                await asyncio.wait([working])
+        await asyncio.gather(working, return_exceptions=True)
+        async with process.client() as kv:
+            assert await states(kv.queue("q")) == [(b"job", "waiting", 0)]
 
+    run_processes(program)
+
+
+def test_time_limit_around_the_block_does_not_retry_a_job_forever():
     async def program(process):
         expected = [("waiting", 0)] * 3 + [("waiting", 1), ("failed", 2)]
         async with process.client() as operator:
@@ -323,6 +343,30 @@ def test_caught_conflict_of_the_finishing_transaction_returns_the_job(options):
                     await t.get("balance")
                     await kv.put("balance", "changed")
         assert await states(queue) == [(b"job", "delayed" if options else "waiting", 1)]
+
+    run_client(program)
+
+
+def test_caught_time_limit_of_the_finishing_transaction_never_loses_the_job():
+    async def is_processed(kv, seconds):
+        async def process(t):
+            t.finish(job)
+            await t.get(name)
+            t.put(name, "")
+
+        name = str(seconds)
+        queue = kv.queue(name, deliveries_max=1)
+        await queue.put("job")
+        async with queue.take() as job:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(kv.run_transaction(process), seconds)
+        await asyncio.sleep(0.1)
+        has_effect = await kv.get(name) is not None
+        assert await states(queue) == ([] if has_effect else [(b"job", "waiting", 0)])
+        return has_effect
+
+    async def program(kv):
+        assert {await is_processed(kv, step * 0.0005) for step in range(1, 20)} == {True, False}
 
     run_client(program)
 
