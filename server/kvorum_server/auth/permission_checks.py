@@ -131,7 +131,11 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
         case "history":
             return _read(permissions, query.history.key, query.history.range_end)
         case "time":
-            return _read(permissions, query.time.key, query.time.range_end)
+            key, end = query.time.key, query.time.range_end
+            # A producer needs the current time for a delayed job, and may have only write access.
+            if not query.time.time_us and permissions.may_write(key, end):
+                return None
+            return _read(permissions, key, end)
         case "txn":
             return _check_txn(permissions, query.txn, lease_keys)
         case "validate":

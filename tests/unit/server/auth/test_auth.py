@@ -96,6 +96,14 @@ def test_adjacent_grants_are_merged() -> None:
     assert not granted.may_write(b"b")
 
 
+def test_producer_of_a_delayed_job_may_read_only_the_current_time() -> None:
+    query = Query(time={"key": recipe_prefix("queue", "q") + b"later/"})
+    assert not authorize_query(permissions(write="q"), query, lease_keys)
+    assert authorize_query(permissions(write="a"), query, lease_keys)
+    query.time.time_us = 1
+    assert authorize_query(permissions(write="q"), query, lease_keys)
+
+
 def test_a_range_without_an_end_needs_a_grant_without_an_end() -> None:
     open_grant = Grant(key=b"b", range_end=UNBOUNDED_END, read=True)
     closed = Permissions.of([Role(grants=[Grant(key=b"b", range_end=b"\xff\xff", read=True)])])
