@@ -59,6 +59,9 @@ MODULES = (
     *("etcd/context", "etcd/kv", "etcd/ranges", "etcd/lease", "etcd/spans"),
     *("etcd/api", "etcd/renewals", "gateway/open_streams", "gateway/store"),
     *("etcd/keyspace", "etcd/selection", "etcd/writes"),
+    *("transport/frame_stream", "peers/peer_streams", "clients/client_streams"),
+    *("clients/request_streams", "clients/watch_streams", "multigroup/space", "multigroup/stalls"),
+    *("kv/commands/ttl_pacing", "kv/transactions/backlog", "kv/versions/event_leases"),
 )
 
 MYPY_CONFIG = """\

@@ -309,6 +309,7 @@ class Flood(QueuedStream[bytes]):
         yield from self.take()
 
 
+@pytest.mark.interpreted
 def test_driven_stream_with_slow_reader_loses_no_frames() -> None:
     """The test queues more data than the send buffer holds, so `drive` must pause and resume."""
 

@@ -31,6 +31,13 @@ class Echo(QueuedStream[bytes]):
         return self.take()
 
 
+async def echo_directly(call: ServicerContext) -> None:
+    while isinstance(data := await call.read(), bytes):
+        await call.write(data)
+        if data == b"abort":
+            return
+
+
 @pytest.fixture(autouse=True)
 def no_collection() -> Iterator[None]:
     gc.disable()
@@ -40,11 +47,15 @@ def no_collection() -> Iterator[None]:
 
 @pytest.mark.parametrize("message", [b"stay", b"abort"])
 @pytest.mark.parametrize("dial", [stream.dial, grpc_stream.dial], ids=["frames", "grpc"])
-async def test_connection_is_freed_with_its_last_reference(dial, message: bytes) -> None:
+@pytest.mark.parametrize("is_queued", [False, pytest.param(True, marks=pytest.mark.interpreted)])
+async def test_connection_is_freed_with_its_last_reference(dial, message, is_queued) -> None:
     async def serve(call: ServicerContext) -> None:
-        echo = Echo()
-        echoes.add(echo)
-        await drive(echo, call, lambda _: None)
+        if is_queued:
+            echo = Echo()
+            echoes.add(echo)
+            await drive(echo, call, lambda _: None)
+        else:
+            await echo_directly(call)
         await call.abort(Status.UNAVAILABLE, "connect again")
 
     async def is_tracked() -> bool:

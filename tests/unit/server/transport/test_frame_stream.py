@@ -2,10 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.stream_tasks import drive
 from tests.unit.client.client_calls_setup import Context
+
+pytestmark = pytest.mark.interpreted
 
 
 class NumberStream(QueuedStream[int]):

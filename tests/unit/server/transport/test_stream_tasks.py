@@ -24,6 +24,7 @@ class OneFramePerItem(QueuedStream[bytes]):
         return self.take()
 
 
+@pytest.mark.interpreted
 @pytest.mark.parametrize("dial", DIALS.values(), ids=DIALS)
 async def test_single_frames_stay_queued_while_the_client_does_not_read(
     dial: Callable, monkeypatch: pytest.MonkeyPatch
