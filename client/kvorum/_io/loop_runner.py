@@ -10,7 +10,7 @@ import asyncio
 import selectors
 import socket
 import sys
-from _queue import Empty, SimpleQueue
+from _queue import SimpleQueue
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from contextvars import Context
@@ -121,7 +121,10 @@ class LoopRunner:
                 failed(error)
 
     def post(self, callback: Callable[[], object]) -> None:
-        """Schedule `callback` in the loop, unless the loop stops first. Thread-safe."""
+        """Schedule `callback` in the loop, unless the loop stops first. Thread-safe.
+
+        `callback` must not raise, because later callbacks would wait for the next wake-up.
+        """
         self.posted.put(callback)
         self.wake()
 
@@ -179,8 +182,9 @@ class LoopRunner:
                 self.ended.put(None)
 
     async def _main(self, woken: _socket.socket) -> None:
-        asyncio.get_running_loop().add_reader(woken, self._run_posted, woken)
-        self._run_posted(woken)
+        loop = asyncio.get_running_loop()
+        loop.add_reader(woken, self._run_posted, woken)
+        loop.call_soon(self._run_posted, woken)  # for the callbacks posted before the start
         await self.closing.wait()
         await self._close()
         # Closing has ended all requests, so the remaining calls wait for something else.
@@ -191,6 +195,7 @@ class LoopRunner:
     def _run_posted(self, woken: _socket.socket) -> None:
         with suppress(BlockingIOError):
             woken.recv(WAKES_MAX)
-        with suppress(Empty):
-            while True:
-                asyncio.get_running_loop().call_soon(self.posted.get_nowait())
+        # A callback that is posted meanwhile comes with its own wake-up.
+        for _ in range(self.posted.qsize()):
+            callback = self.posted.get_nowait()
+            callback()

@@ -88,7 +88,6 @@ class LoopCall(Generic[T]):
 
         task = asyncio.get_running_loop().create_task(run(), context=self._context)
         self.loop.calls.add(task)
-        task.add_done_callback(self.loop.calls.discard)
         task.add_done_callback(ended)
         return task
 
@@ -103,6 +102,7 @@ class LoopCall(Generic[T]):
             self._run_undo()
 
     def _end(self, task: asyncio.Task[T]) -> None:
+        self.loop.calls.discard(task)
         self.has_failed = task.cancelled() or task.exception() is not None
         self.is_over = True
         self._callbacks.put(None)
@@ -118,6 +118,7 @@ class LoopCall(Generic[T]):
 
     def _settle(self, undone: asyncio.Task[object] | None = None) -> None:
         if undone is not None:
+            self.loop.calls.discard(undone)
             ignore_error(undone)
         self.is_settled = True
         self._callbacks.put(None)

@@ -272,14 +272,15 @@ class Pump(Generic[Frame]):
 
     def _set_timer(self) -> None:
         wake = self._core.wake_at()
+        # A timer that fires too early is harmless. Keeping it lets consecutive calls share it.
+        if wake is None:
+            return
         if self._timer is not None:
-            if wake is not None and self._timer_at <= wake:
+            if self._timer_at <= wake:
                 return
             self._timer.cancel()
-            self._timer = None
-        if wake is not None:
-            self._timer = self.loop.call_at(wake, self._wake)
-            self._timer_at = wake
+        self._timer = self.loop.call_at(wake, self._wake)
+        self._timer_at = wake
 
     def _wake(self) -> None:
         self._timer = None
