@@ -100,6 +100,9 @@ class Site:
         self.leader_error = seconds
         self.node.wall_offset = self.now_us / SECOND + seconds - self.node.clock()
 
+    def set_round_trip(self, seconds):
+        self._cluster.network.delay_min = int(seconds / 2 * SECOND)
+
     def snapshot(self):
         """Return a copy of the node's disk."""
         chance = random.Random(self._chance.random())

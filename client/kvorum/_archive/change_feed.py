@@ -1,5 +1,6 @@
 """Read all changes of a cluster for a continuous backup, without pausing writers."""
 
+import asyncio
 import time
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
@@ -8,6 +9,7 @@ from functools import partial
 from statistics import median_low
 
 from kvorum._cluster.archives import archives_of, record_archive
+from kvorum._cluster.backup import all_of
 from kvorum._cluster.status import cluster_status, has_leaders
 from kvorum._core.results import Decoder
 from kvorum._core.routing import CATALOG_GROUP
@@ -28,6 +30,8 @@ from kvorum_proto.levels import ARCHIVE_LEVEL
 from kvorum_proto.wire.backup_file import checksum_of
 
 CLOCK_ROUND_US_MAX = 20_000_000
+DIGEST_READS_MAX = 8
+"""The number of digests that are read concurrently. It is low, because each needs a whole page."""
 CHANGES: Decoder[ChangesResult] = Decoder("changes", lambda result: result.changes)
 BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.backup_header)
 
@@ -117,8 +121,8 @@ class ChangeFeed:
 
     async def add_digests(self, groups: Sequence[SegmentGroup]) -> None:
         """Set the `change_digest` of each partition."""
-        for group, bounds in enumerate(groups, 1):
-            bounds.change_digest = await self._digest(group, bounds.through)
+        for bounds, digest in zip(groups, await self._digests(groups), strict=True):
+            bounds.change_digest = digest
 
     async def continues(self, groups: Sequence[SegmentGroup]) -> bool:
         """Return whether the cluster's history includes the last changes of `groups`.
@@ -126,18 +130,25 @@ class ChangeFeed:
         Revisions do not prove this, because a cluster reuses them after it has returned to a disk
         snapshot. A compacted change, or one without a digest, counts as included.
         """
-        for group, bounds in enumerate(groups, 1):
-            try:
-                digest = await self._digest(group, bounds.through)
-            except FutureRevision:
-                return False
+        try:
+            digests = await self._digests(groups)
+        except FutureRevision:
+            return False
+        for bounds, digest in zip(groups, digests, strict=True):
             if digest and bounds.change_digest and digest != bounds.change_digest:
                 return False
         return True
 
-    async def _digest(self, group: int, revision: int) -> bytes:
-        change = await self.first_change(group, revision)
-        return b"" if change is None else digest_of(change)
+    async def _digests(self, groups: Sequence[SegmentGroup]) -> list[bytes]:
+        """Return the digest of each partition's revision `through`, or b"" if it has none."""
+        reads = asyncio.Semaphore(DIGEST_READS_MAX)
+
+        async def read(group: int, revision: int) -> bytes:
+            async with reads:
+                change = await self.first_change(group, revision)
+            return b"" if change is None else digest_of(change)
+
+        return await all_of(read(group, bounds.through) for group, bounds in enumerate(groups, 1))
 
     async def first_change(self, group: int, revision: int) -> HistoryEvent | None:
         """Return the first change of `revision`, or None if the history lacks it."""

@@ -475,3 +475,19 @@ def test_revert_from_archive_before_a_bulk_change_undoes_all_of_it(tmp_path, par
         assert (await kv.revert(prefix="app/", from_backup=site.root, before=first)).changed == 40
 
     SimulatedSite(1, partitions).run(program)
+
+
+def test_distant_follower_of_many_partitions_saves_the_last_changes(tmp_path):
+    async def program(kv):
+        site = Site(kv, tmp_path)
+        await kv.put_many({f"key/{number}": "" for number in range(100)})
+        follower = await site.follower()
+        await follower.step()
+        await kv.put("k", "last")
+        cluster.set_round_trip(0.2)
+        await follower.finish()
+        assert site.warnings == []
+        assert site.value() == b"last"
+
+    cluster = SimulatedSite(1, partitions=16)
+    cluster.run(program)
