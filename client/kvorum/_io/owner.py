@@ -12,13 +12,14 @@ A thread or task alone does not identify it, for two reasons:
 
 import asyncio
 import gc
+import itertools
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextvars import Context, ContextVar
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
-from types import FrameType
+from types import FrameType, MappingProxyType
 from typing import Any, NamedTuple, TypeVar
 from weakref import ref
 
@@ -27,8 +28,13 @@ from kvorum._io.user_warning import is_in_sdk
 
 T = TypeVar("T")
 
-_recorded: ContextVar[tuple["ref[Owner]", ...]] = ContextVar("kvorum owners", default=())
-"""The owners of the acquisitions in this context, including those before it was copied."""
+_recorded: ContextVar[Mapping["ref[Owner]", int]] = ContextVar(
+    "kvorum owners", default=MappingProxyType({})
+)
+"""The owners of the acquisitions in this context, each with a number that orders them. Copies of
+the context share the mapping, so it is never modified.
+"""
+_record_numbers = itertools.count()
 _blocking_caller: ContextVar["Owner | None"] = ContextVar("kvorum caller", default=None)
 
 
@@ -91,8 +97,15 @@ class Owner:
 
     def record(self) -> None:
         """Record an acquisition of this owner in the current context."""
-        others = [ref(owner) for owner in recorded_owners() if owner is not self]
-        _recorded.set((*others, ref(self)))
+        recorded = dict(_recorded.get())
+        # A task may hold thousands of locks, so look for retired owners only at powers of two.
+        if len(recorded).bit_count() == 1:
+            for reference in list(recorded):
+                owner = reference()
+                if owner is None or owner.is_retired:
+                    del recorded[reference]
+        recorded[ref(self)] = next(_record_numbers)
+        _recorded.set(recorded)
 
     def retire(self) -> None:
         """Let contexts forget this owner, because its acquisition has failed or was released."""
@@ -109,6 +122,15 @@ class Owner:
         future = self._pool_call.future()
         return future is None or future.done()
 
+    def has_ended(self) -> bool:
+        """Return whether the task, thread or submitted call of this owner has ended."""
+        if self.generator is not None:  # it can be resumed elsewhere
+            return False
+        if self._task is None:
+            return self._thread() is None or self.has_left_pool()
+        task = self._task()
+        return task is None or task.done()
+
     def is_in_other_pool(self, other: "Owner") -> bool:
         """Return whether both owners were submitted calls, but to different executors."""
         if self._pool_call is None or other._pool_call is None:
@@ -124,10 +146,16 @@ class Owner:
         return self._task is caller._task
 
 
-def recorded_owners() -> list[Owner]:
-    """Return the owners in the current context, oldest first."""
-    owners = [reference() for reference in _recorded.get()]
-    return [owner for owner in owners if owner is not None and not owner.is_retired]
+def recorded_in_context(by_owner: Mapping["ref[Owner]", T]) -> list[T]:
+    """Return the values whose owners the current context has recorded, oldest first.
+
+    Another thread may change `by_owner` meanwhile.
+    """
+    recorded = _recorded.get()
+    # Either can be large: one task can hold many locks, and many tasks can hold one read lock.
+    smaller = list(recorded if len(recorded) < len(by_owner) else by_owner)
+    owners = sorted(recorded.keys() & smaller, key=lambda owner: recorded[owner])
+    return [value for owner in owners if (value := by_owner.get(owner)) is not None]
 
 
 def _application_frames() -> list[FrameType]:

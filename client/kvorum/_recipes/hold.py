@@ -12,8 +12,9 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from types import FrameType
+from weakref import ref
 
-from kvorum._io.owner import Owner, recorded_owners
+from kvorum._io.owner import Owner, recorded_in_context
 from kvorum._kv.guard import LossGuard
 from kvorum._recipes.admission import Admission
 from kvorum._recipes.contender import Contender
@@ -85,7 +86,7 @@ class LockState:
     unmatched_releases: int = 0
 
     def is_holding(self) -> bool:
-        return any(not hold.is_released and hold.contender.is_held for hold in self.holds)
+        return any(not hold.is_released and hold.contender.is_held for hold in list(self.holds))
 
     def is_guard_in_use(self) -> bool:
         return any(hold.guard is self.guard and not hold.is_released for hold in self.holds)
@@ -145,30 +146,36 @@ class LockState:
 
 
 class Holds:
-    """The holds of all locks of one client. A lookup does not visit those of other callers."""
+    """The holds of all locks of one client, indexed by the prefix of their wait queue."""
 
     def __init__(self) -> None:
-        self.by_owner: dict[Owner, Hold] = {}
-        self._by_generator: dict[FrameType, list[Hold]] = {}
+        self._by_prefix: dict[bytes, dict[ref[Owner], Hold]] = {}
+        self._by_generator: dict[tuple[bytes, FrameType], list[Hold]] = {}
         self._disowned: deque[Hold] = deque()
 
     def add(self, hold: Hold) -> None:
+        prefix = hold.lock.prefix
         hold.owner.record()
         hold.lock.holds[hold] = None
-        self.by_owner[hold.owner] = hold
+        self._by_prefix.setdefault(prefix, {})[ref(hold.owner)] = hold
         if hold.owner.generator is not None:
-            self._by_generator.setdefault(hold.owner.generator, []).append(hold)
+            self._by_generator.setdefault((prefix, hold.owner.generator), []).append(hold)
         while len(self._disowned) > DISOWNED_MAX:
             self.remove(self._disowned.popleft())
 
     def remove(self, hold: Hold) -> None:
         """Unregister `hold`. Idempotent."""
-        hold.lock.holds.pop(hold, None)
-        self.by_owner.pop(hold.owner, None)
+        if hold not in hold.lock.holds:
+            return
+        prefix = hold.lock.prefix
+        del hold.lock.holds[hold]
+        del self._by_prefix[prefix][ref(hold.owner)]
+        if not self._by_prefix[prefix]:
+            del self._by_prefix[prefix]
         if (generator := hold.owner.generator) is not None:
-            self._by_generator[generator].remove(hold)
-            if not self._by_generator[generator]:
-                del self._by_generator[generator]
+            self._by_generator[prefix, generator].remove(hold)
+            if not self._by_generator[prefix, generator]:
+                del self._by_generator[prefix, generator]
         hold.owner.retire()
 
     def disown(self, hold: Hold) -> None:
@@ -179,9 +186,13 @@ class Holds:
         hold.disowned_at = hold.lock.acquisitions
         self._disowned.append(hold)
 
-    def related(self, caller: Owner) -> list[Hold]:
-        """Return the holds that `caller` owns, or has inherited with a copy of their context."""
-        holds = [hold for owner in recorded_owners() if (hold := self.by_owner.get(owner))]
+    def under(self, prefix: bytes) -> list[Hold]:
+        """Return the holds of all callers in the wait queue `prefix`."""
+        return list(self._by_prefix.get(prefix, {}).values())
+
+    def related(self, prefix: bytes, caller: Owner) -> list[Hold]:
+        """Return the holds in the wait queue `prefix` that `caller` owns or has inherited."""
+        holds = recorded_in_context(self._by_prefix.get(prefix, {}))
         # A generator's hold moves with it, and does not stay with the pool thread that started it.
         holds = [
             hold for hold in holds if not (hold.owner.generator and hold.owner.has_left_pool())
@@ -189,7 +200,7 @@ class Holds:
         if caller.generator is None:
             return holds
         others = [hold for hold in holds if not hold.owner.shares_generator(caller)]
-        return others + self._by_generator.get(caller.generator, [])
+        return others + self._by_generator.get((prefix, caller.generator), [])
 
 
 def own_hold(related: Sequence[Hold], caller: Owner) -> Hold | None:

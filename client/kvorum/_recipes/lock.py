@@ -36,6 +36,7 @@ import sys
 import warnings
 from collections.abc import Callable
 from copy import copy
+from itertools import chain
 from types import TracebackType
 from typing import Self
 
@@ -129,14 +130,28 @@ class Lock:
         return decorate_async(self, function)
 
     def __repr__(self) -> str:
-        return f"<Lock {self._name} {'held' if self.held else 'not held'}>"
+        return f"<Lock {self._name} {'held' if self.remaining > 0 else 'not held'}>"
 
     @property
     def held(self) -> bool:
         """Whether this object holds the lock for any thread or task, as far as this process can
         determine. A caller that has lost the lock gets False even if another has acquired it.
         """
-        return self.remaining > 0
+        hold = self._presumed()
+        if hold is None:
+            return False
+        if hold.contender.is_held:
+            return True
+        # A lost hold that is never released hides every later hold from unrelated callers, while
+        # those holds keep other processes out.
+        may_be_forgotten = not hold.is_block and hold.owner.has_ended()
+        if may_be_forgotten and self._state.is_holding() and not self._related(Owner.of_caller()):
+            warn_application(
+                f"{self._name} has several acquisitions, and one was lost but not released, so "
+                "'held' is false although this process holds it; use one Lock object for each "
+                "acquisition"
+            )
+        return False
 
     @property
     def owned(self) -> bool:
@@ -159,7 +174,7 @@ class Lock:
         return False
 
     def _warn_if_hidden(self, caller: Owner) -> None:
-        for hold in self._client.holds.related(caller):
+        for hold in self._client.holds.related(self._queue.prefix, caller):
             if hold.lock is self._state and hold.contender.is_held and hold.is_ambiguous(caller):
                 warn_application(
                     f"{self._name} was lost and acquired again in an executor, so 'owned' cannot "
@@ -402,9 +417,8 @@ class Lock:
                 return
         if not caller.blocks_loop:
             return
-        for owner, hold in self._client.holds.by_owner.items():
-            is_ahead = hold.lock.prefix in self._queue.excluded_by and hold.contender.is_held
-            if is_ahead and owner.shares_thread_or_task(caller):
+        for hold in chain.from_iterable(map(self._client.holds.under, self._queue.excluded_by)):
+            if hold.contender.is_held and hold.owner.shares_thread_or_task(caller):
                 warn_application(
                     f"this call blocks its event loop while it waits for {self._name}, which the "
                     "same thread holds for another task; use kvorum.AsyncClient in async code"
@@ -590,20 +604,20 @@ class Lock:
 
     def _related(self, caller: Owner) -> list[Hold]:
         """Return the unreleased holds of this object that `caller` owns or has inherited."""
-        holds = self._client.holds.related(caller)
+        holds = self._client.holds.related(self._queue.prefix, caller)
         holds = [hold for hold in holds if hold.lock is self._state and not hold.is_released]
         return [hold for hold in holds if not hold.is_ambiguous(caller)]
 
     def _related_blocks(self, caller: Owner) -> list[Hold]:
         """Like `_related`, but return only blocks, including those that have released the lock."""
-        holds = self._client.holds.related(caller)
+        holds = self._client.holds.related(self._queue.prefix, caller)
         blocks = [hold for hold in holds if hold.lock is self._state and hold.is_block]
         return [hold for hold in blocks if hold.is_released or not hold.is_ambiguous(caller)]
 
     def _own_under(self, prefix: bytes, caller: Owner) -> Hold | None:
         """Return the caller's hold in the wait queue `prefix`, through any `Lock` object."""
-        holds = self._client.holds.related(caller)
-        holds = [hold for hold in holds if hold.lock.prefix == prefix and not hold.is_released]
+        holds = self._client.holds.related(prefix, caller)
+        holds = [hold for hold in holds if not hold.is_released]
         # A pool's thread may now serve another caller, but a reentrant lock stays with its thread.
         if not self._reentrant:
             holds = [hold for hold in holds if not hold.is_anonymous(caller)]
