@@ -574,11 +574,8 @@ class Transaction:
             completion = self._completions.pop()
             completion.transactions -= 1
             self._returned.append(completion)
-        # If the application catches its own error or one in `_ABOUT_THE_DATA`, it has handled the
-        # job. After any other error, such as a time limit, the job must be delivered again.
-        is_failure = isinstance(error, KvorumError) and not isinstance(error, _ABOUT_THE_DATA)
         for completion in self._returned:
-            completion.failure = error if is_failure or is_interrupt(error) else None
+            completion.failure = error if _needs_redelivery(error) else None
 
     async def _conclude(self) -> None:
         """End a transaction whose block has raised no exception."""
@@ -731,6 +728,18 @@ class Transaction:
         unconfirmed = [group for group in parts if group != primary or protocol == "3pc"]
         appending = [group for group in unconfirmed if parts[group].shares_appends]
         await until_appended(self._caller, self._identity, appending, deadline)
+
+
+def _needs_redelivery(error: BaseException) -> bool:
+    """Return whether a job must run again even if its block catches its transaction's `error`.
+
+    An application that catches its own error or one in `_ABOUT_THE_DATA` has handled the job.
+    """
+    if is_interrupt(error):
+        return True
+    if isinstance(error, ExceptionGroup):
+        return any(map(_needs_redelivery, error.exceptions))
+    return isinstance(error, KvorumError) and not isinstance(error, _ABOUT_THE_DATA)
 
 
 def _too_old(error: Compacted) -> Conflict:
