@@ -248,10 +248,12 @@ class Claims:
         return caller.send_and_forget(caller.route(table, keys.job), command, TXN)
 
     async def _expects_job(self, contender: Contender) -> bool:
-        """Return whether a job is free for `contender`, or a transaction may have added one."""
+        """Return whether a job is free for `contender`, or may be about to enter the line."""
         client = self._client
         keys = self._keys
         seconds = FIRST_READ_SHARE * client.caller.seconds(None)
+        # Check this before the reads, because a job that is moved after them would be missed.
+        is_moving = Schedule.of(client, keys).may_have_due_jobs
         # This range is above all job ids, so it has no keys. A transaction that is adding a job
         # locks it, and the read then fails with `Locked`.
         query = Query()
@@ -266,7 +268,7 @@ class Claims:
         )
         jobs, ahead = match(lines, contender.key)
         # A consumer behind the first `WATCHERS` may be sleeping in `_wait`, and not see the job.
-        return bool(jobs) and len(ahead) < WATCHERS
+        return is_moving or (bool(jobs) and len(ahead) < WATCHERS)
 
     def _start_claim(self, txn: wire.Txn, job: bytes) -> None:
         """Make `txn` require that `job` is free, count the delivery and read the payload."""

@@ -70,6 +70,11 @@ class Schedule:
         """Make the next take check, because this client has delayed a job."""
         self._checked_at = -math.inf
 
+    @property
+    def may_have_due_jobs(self) -> bool:
+        """Whether the latest check may have left jobs that are due by now."""
+        return self._due_at <= self._now()
+
     def _now(self) -> float:
         return self._client.leases.now()
 

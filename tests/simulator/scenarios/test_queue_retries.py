@@ -234,6 +234,17 @@ def test_idle_consumer_gets_the_delayed_jobs_of_another_client_on_time(operation
     run_processes(program, config=config)
 
 
+def test_takes_do_not_time_out_while_due_jobs_are_being_moved():
+    async def program(kv):
+        queue, values = kv.queue("q"), [b"job"] * (3 * MOVES_MAX + 4)
+        await queue.put_many(values, delay=1)
+        await asyncio.sleep(2)
+        takes = [consume(queue, timeout=0) for _ in values]
+        assert await asyncio.gather(*takes, return_exceptions=True) == values
+
+    run_client(program, partitions=1)
+
+
 def test_busy_queue_does_not_starve_a_delayed_job():
     async def program(kv):
         queue = kv.queue("q")
@@ -369,6 +380,25 @@ def test_caught_time_limit_of_the_finishing_transaction_never_loses_the_job():
         assert {await is_processed(kv, step * 0.0005) for step in range(1, 20)} == {True, False}
 
     run_client(program)
+
+
+def test_caught_conflict_of_a_read_in_a_task_group_returns_the_job():
+    async def program(kv):
+        queue = kv.queue("q")
+        await queue.put("job")
+        async with queue.take() as job:
+            try:
+                async with kv.transaction() as t, asyncio.TaskGroup() as reads:
+                    t.finish(job)
+                    await t.get("a")
+                    await kv.put("b", "")
+                    await kv.compact(await kv.current_revision())
+                    reads.create_task(t.get("b"))
+            except* Conflict:
+                pass
+        assert await states(queue) == [(b"job", "waiting", 1)]
+
+    run_client(program, partitions=1)
 
 
 def test_caught_loss_of_a_lock_returns_the_job_of_its_transaction():
