@@ -187,8 +187,9 @@ class Archiver:
     async def finish(self) -> None:
         """Save the last interval after `run` was cancelled, or warn within `FINISH_SECONDS`."""
         try:
-            async with asyncio.timeout(FINISH_SECONDS):
-                await self._append_last()
+            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError instead of TimeoutError
+            # in a task that has been cancelled before.
+            await asyncio.wait_for(self._append_last(), FINISH_SECONDS)
         except (KvorumError, TimeoutError) as error:
             reason = str(error) or f"the attempt took more than {FINISH_SECONDS} s"
             self._options.report("warning", f"the last changes may not be saved: {reason}")

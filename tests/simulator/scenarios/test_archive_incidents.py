@@ -491,3 +491,25 @@ def test_distant_follower_of_many_partitions_saves_the_last_changes(tmp_path):
 
     cluster = SimulatedSite(1, partitions=16)
     cluster.run(program)
+
+
+def test_last_save_that_times_out_in_a_cancelled_task_warns(run):
+    async def program(cluster, site):
+        follower = await site.follower()
+
+        async def follow():
+            try:
+                await follower.run()
+            finally:
+                await follower.finish()
+
+        task = asyncio.create_task(follow())
+        await asyncio.sleep(1)
+        cluster.kill_node()
+        task.cancel()
+        await asyncio.wait([task])
+        assert site.warnings == [
+            "the last changes may not be saved: the attempt took more than 8 s"
+        ]
+
+    run(program)
