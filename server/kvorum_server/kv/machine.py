@@ -724,7 +724,9 @@ class KvMachine:
             due.append(Submission(compact=Compact(revision=revision)))
         if self.unfinished:
             self._leases.stalled_until = log_time
-        leases = self._leases.due(log_time)
+        # A full disk may have space for the history of only one step.
+        steps = 1 if self.pacing.is_active else self.ttl_pacing.expiry_steps
+        leases = self._leases.due(log_time, steps)
         self.ttl_pacing.update(self._leases.lag_ms, len(leases), self._leases.due_max)
         if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))

@@ -20,12 +20,14 @@ from kvorum_proto.command_pb2 import (
     WRONG_GROUP,
     CommandBatch,
     Error,
+    LeaseExpire,
     Query,
     Result,
     Submission,
 )
 from kvorum_proto.levels import FOLLOWER_READS_LEVEL
 from kvorum_server.auth.authorizer import Authorizer
+from kvorum_server.cluster_limits import STEP_KEYS_MAX
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Abandoned, Proposed, Queried
@@ -259,10 +261,13 @@ class Requests:
         Each kind has its own slot, so that no kind can starve another. The caller resubmits the
         command while it is due.
         """
-        self._submit_to_slot(_own_command(submission))
+        steps = _in_steps(submission, self._replica.machine.config)
+        self._submit_to_slot([_own_command(step) for step in steps])
 
-    def _submit_to_slot(self, admitted: Admitted) -> None:
-        if not self._own[admitted.ids[0]]:
+    def _submit_to_slot(self, steps: list[Admitted]) -> None:
+        if self._own[steps[0].ids[0]]:
+            return
+        for admitted in steps:
             self._own.update(admitted.ids)
             self._pending_commands += 1
             self._own_new.append(admitted)
@@ -302,7 +307,7 @@ class Requests:
         machine = self._replica.machine
         expiry = machine.awaited_expiry() if isinstance(machine, KvMachine) else None
         if expiry is not None and not self.stopping:
-            self._submit_to_slot(_in_slot(expiry, AWAITED_EXPIRY))
+            self._submit_to_slot([_in_slot(expiry, AWAITED_EXPIRY)])
 
     def flush_postponed(self) -> None:
         """Add the postponed commands, which finish transactions, to the next entry.
@@ -488,7 +493,8 @@ class Requests:
             if connection == THIS_NODE and rejection is ProposeRejection.LOG_FULL:
                 # Maintenance becomes a follow-up, which gets freed capacity before clients do.
                 command = batch.submissions[position]
-                self.follow_ups[b"upkeep %d" % ids[0]] = _in_slot(command, ids[0])
+                name = b"upkeep %d " % ids[0] + command.SerializeToString()
+                self.follow_ups[name] = _in_slot(command, ids[0])
                 self._log_was_full = True
             else:
                 self._reply(connection, ids, [result] * len(ids), outbox)
@@ -614,6 +620,18 @@ class Requests:
 
 def _only_finishes(admitted: Admitted) -> bool:
     return all(submission.WhichOneof("command") == "finish" for submission in admitted.submissions)
+
+
+def _in_steps(submission: Submission, config: Config) -> list[Submission]:
+    """Split an expiry of more leases than one command can delete."""
+    leases = submission.lease_expire.leases
+    step = min(config.range_keys_max, STEP_KEYS_MAX)
+    if len(leases) <= step:
+        return [submission]
+    return [
+        Submission(lease_expire=LeaseExpire(leases=leases[first : first + step]))
+        for first in range(0, len(leases), step)
+    ]
 
 
 def _own_command(submission: Submission) -> Admitted:

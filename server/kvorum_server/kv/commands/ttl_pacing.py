@@ -6,6 +6,10 @@ equally, so a bulk writer does not delay a client that writes a few keys. A conn
 account for commands with one new key and one for larger commands, so that neither kind can starve
 the other.
 
+A cross-partition transaction cannot wait, because it holds locks in other partitions. All such
+transactions share one account, whose debt makes the leader expire more keys at a time. This slows
+them down too, because their next commands follow the expiries in the log.
+
 This module only decides which commands enter the log. It never affects how they are applied.
 """
 
@@ -19,6 +23,12 @@ LAG_MS_MAX: Final = 1000
 """The expiry lag from which writers are slowed down, if the overdue keys fill a whole command."""
 
 EXPIRED_PER_NEW_KEY: Final = 2
+
+EXPIRY_STEPS_MAX: Final = 4
+"""The most expiry commands in flight. Each one delays the commands that follow it."""
+
+TRANSACTIONS: Final = (0, True)
+"""The account of cross-partition transactions. No client has connection 0."""
 
 SLOW_DOWN: Final = Error(
     code=BUSY,
@@ -45,8 +55,16 @@ class TtlPacing:
         """Whether new commands must pass ``admit``."""
         return self._debt_max > 0
 
+    @property
+    def expiry_steps(self) -> int:
+        """The number of full expiry commands to propose together."""
+        if not self.is_active:
+            return 1
+        # A full command cancels a debt of `_debt_max`.
+        return min(EXPIRY_STEPS_MAX, 1 + int(self._debts.get(TRANSACTIONS, 0.0) / self._debt_max))
+
     def update(self, lag_ms: int, due: int, due_max: int) -> None:
-        """Start or stop pacing. The next expiry has `due` leases, out of a possible `due_max`."""
+        """Start or stop pacing. `due` leases expire next, and `due_max` fill one command."""
         if lag_ms >= LAG_MS_MAX and due >= due_max:
             self._debt_max = due_max / EXPIRED_PER_NEW_KEY
         elif self.is_active:
@@ -74,11 +92,10 @@ class TtlPacing:
         keys = self._new_keys(submission, submission.WhichOneof("command"))
         if not keys:
             return None
-        account = (connection, keys > 1)
+        holds_locks = submission.HasField("prepare") or bool(submission.decide.participants)
+        account = TRANSACTIONS if holds_locks else (connection, keys > 1)
         debt = self._debts.get(account, 0.0)
         debt_max = self._debt_max / max(1, len(self._debts))
-        # While a cross-partition transaction waited here, its other partitions would stay locked.
-        holds_locks = submission.HasField("prepare") or bool(submission.decide.participants)
         if debt >= debt_max and not holds_locks:
             return SLOW_DOWN
         self._debts[account] = debt + keys

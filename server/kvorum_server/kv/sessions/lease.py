@@ -489,8 +489,8 @@ class LeaseTable:
 
     # --- Expiry ---
 
-    def due(self, log_time: int) -> list[int]:
-        """Return up to ``due_max`` leases that have expired or are being revoked.
+    def due(self, log_time: int, steps: int = 1) -> list[int]:
+        """Return up to `steps` times ``due_max`` leases that have expired or are being revoked.
 
         Later calls return them again, because the proposal to delete them may be lost.
         """
@@ -516,7 +516,7 @@ class LeaseTable:
         self.lag_ms = max(log_time - earliest, self._ttls.lag_ms(log_time))
         # Granted leases come first, so that a backlog of keys with a TTL does not delay the next
         # holder of a lock.
-        return list(found) + self._ttls.due(log_time, self.due_max - len(found))
+        return list(found) + self._ttls.due(log_time, steps * self.due_max - len(found))
 
     def may_have_overdue_keys(self, log_time: int) -> bool:
         """Return False if no private lease has expired. Between entries, the result depends only

@@ -158,11 +158,14 @@ def test_txn_is_charged_for_its_larger_branch():
     assert [pacing.admit(txn, 1) is None for _ in range(6)] == [True] * 5 + [False]
 
 
-def test_prepare_is_charged_but_not_rejected():
-    pacing = lagging(100).machine.ttl_pacing
+def test_prepare_is_not_rejected_but_causes_more_expiry():
+    machine = lagging(1000).machine
+    pacing = machine.ttl_pacing
     part = wire.TransactionPart(writes=[wire.Operation(put=Put(key=b"k", ttl_ms=9))] * 50)
     assert [pacing.admit(prepare(part), 1) for _ in range(2)] == [None, None]
-    assert admitted_keys(pacing, 1, 2) == 0
+    assert admitted_keys(pacing, 1, 2) > 0
+    (expiry,) = machine.maintenance(DEADLINE + LAG_MS_MAX)
+    assert len(expiry.lease_expire.leases) == 300
 
 
 def test_few_overdue_keys_do_not_slow_down_writers():
@@ -250,6 +253,22 @@ def test_paced_client_does_not_keep_other_partitions_locked():
                     t.put(tags[1] + key, "")
                 for key in "ab":
                     t.put(tags[2] + key, "", ttl=600)
+
+    run_processes(program, config=SLOW_EXPIRY, partitions=2)
+
+
+def test_expiry_keeps_up_with_transactions_across_partitions():
+    async def program(process):
+        async with process.client() as kv:
+            table = await kv._caller.table("test", 5)
+            tags = {table.group_of(b"{%d}" % one): f"{{{one}}}" for one in range(20)}
+            for number in range(60):
+                async with kv.transaction() as t:
+                    for tag, key in itertools.product(tags.values(), range(3)):
+                        t.put(f"{tag}{number}/{key}", "", ttl=1)
+                await asyncio.sleep(0.1)
+            for tag in tags.values():
+                assert await kv.count(prefix=f"{tag}30/") == 0
 
     run_processes(program, config=SLOW_EXPIRY, partitions=2)
 
