@@ -12,6 +12,7 @@ If a node fails, the backup must restart, because no other node has a snapshot o
 
 import asyncio
 import contextlib
+import inspect
 import io
 import os
 import time
@@ -160,7 +161,9 @@ class BackupMethods(KeyValue):
                 partial(_Backup, self._caller, opened, source, without, progress, timeout), opened
             )
         if store is not None:
-            await in_daemon_thread(store)
+            stored = await in_daemon_thread(store)
+            if inspect.isawaitable(stored):  # also for every callback of the blocking client
+                await stored
         await backup.confirm()
         return summary
 
@@ -243,7 +246,7 @@ class _Backup:
         file: BackupFile,
         source: str,
         without: Collection[int],
-        progress: Callable[[int, int], None] | None,
+        progress: Callable[[int, int], object] | None,
         timeout: Duration | None,
         drain: Callable[[], Awaitable[None]] | None = None,
         *,
@@ -431,7 +434,7 @@ class _Backup:
         self._writer.group(group)
         with self._translate_errors(opened.endpoint):
             while not (chunk := await self._next(opened.stream)).last:
-                self._write_chunk(chunk, opened.endpoint)
+                await self._write_chunk(chunk, opened.endpoint)
                 if self._drain is not None:
                     await self._drain()
 
@@ -486,7 +489,7 @@ class _Backup:
         self._writer.begin(header)
         self.may_restart = not self._source and len(self._caller.dispatcher.addresses()) > 1
 
-    def _write_chunk(self, chunk: BackupChunk, endpoint: str) -> None:
+    async def _write_chunk(self, chunk: BackupChunk, endpoint: str) -> None:
         """Verify and append a chunk of keys or leases from the node at `endpoint`."""
         if checksum_of(chunk.leases or chunk.items) != chunk.checksum:
             raise Unavailable(
@@ -498,7 +501,9 @@ class _Backup:
             self._writer.items(chunk.count, chunk.items)
             self._items += chunk.count
         if self._progress is not None:
-            self._progress(self._items, self._writer.size_bytes)
+            reported = self._progress(self._items, self._writer.size_bytes)
+            if inspect.isawaitable(reported):
+                await reported
 
 
 def _empty_replacement(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
