@@ -4,6 +4,7 @@ The archive's modules are imported on first use, because most programs never nee
 """
 
 import asyncio
+import inspect
 import os
 import threading
 from collections.abc import Callable
@@ -11,7 +12,7 @@ from datetime import datetime
 from functools import partial
 from typing import BinaryIO, NamedTuple, TypeAlias
 
-from kvorum._errors import InvalidRequest
+from kvorum._errors import InvalidRequest, KeyNotFound
 from kvorum._io.caller import Caller
 from kvorum._kv.timeline import unix_time_hint
 from kvorum._undo.plan import BackupSelector, BackupState, read_backup
@@ -105,12 +106,13 @@ async def _read_archive(
     loop = asyncio.get_running_loop()
     cluster = caller.dispatcher.cluster_id.hex()
     abandoned = threading.Event()
+    updates: asyncio.Queue[Callable[[], object] | None] = asyncio.Queue()
 
     def show(activity: str, done: int, total: int | None) -> None:
         if abandoned.is_set():
             raise asyncio.CancelledError  # ends the thread, which deletes its temporary files
         if progress is not None:
-            loop.call_soon_threadsafe(progress, activity, done, total)
+            loop.call_soon_threadsafe(updates.put_nowait, partial(progress, activity, done, total))
 
     def read() -> BackupState:
         from kvorum._archive.state import archived_state
@@ -133,13 +135,25 @@ async def _read_archive(
             warnings.append(
                 f"{state.source} is the archive of another cluster; this cluster is {cluster}"
             )
-        backup = reader.state()
+        try:
+            backup = reader.state()
+        except KeyNotFound as error:
+            # A warning may name the cause, such as a target that includes the delete of the keys.
+            raise KeyNotFound("; ".join([str(error), *warnings])) from None
         backup.time = state.time  # the header has only milliseconds
         backup.source = state.source
         backup.source_warnings = warnings
         return backup
 
+    reading = asyncio.create_task(in_daemon_thread(read))
+    reading.add_done_callback(lambda _: updates.put_nowait(None))
     try:
-        return await in_daemon_thread(read)
+        # This task calls `progress`, because the callbacks of the blocking client must be awaited.
+        while update := await updates.get():
+            reported = update()
+            if inspect.isawaitable(reported):
+                await reported
+        return reading.result()
     finally:
+        reading.cancel()
         abandoned.set()

@@ -10,13 +10,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvorum import ArchiveError, Compacted, InvalidRequest, KeyNotFound
+from kvorum import ArchiveError, Client, Compacted, InvalidRequest, KeyNotFound
 from kvorum._archive.follower import Archiver, Options
 from kvorum._archive.objects import show_nothing
 from kvorum._archive.store import DirectoryStore
 from kvorum._undo.sources import ReadProgress
 from kvorum_proto.threads import in_daemon_thread
-from tests.kit.cluster import reusable_cluster, run_program, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster, run_program, running_cluster
 from tests.kit.fork_server import KVORUM
 
 pytestmark = pytest.mark.slow
@@ -58,6 +58,27 @@ async def test_revert_from_archive_reports_exact_time_source_and_progress(kv, ar
     (folder,) = archive.iterdir()
     assert (plan.time, plan.source, plan.warnings) == (good, str(folder), ())
     assert "changes" in activities
+
+
+async def test_blocking_revert_from_archive_reports_progress(kv, cluster, archive):
+    good = await archive_mistake(kv, archive)
+    activities = []
+
+    def revert():
+        with Client(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as client:
+            client.revert("k", from_backup=archive, to=good, read_progress=recording(activities))
+
+    await asyncio.to_thread(revert)
+    assert "changes" in activities
+
+
+async def test_preview_to_the_delete_of_all_selected_keys_suggests_before(kv, archive):
+    await archive_mistake(kv, archive)
+    await kv.delete("k")
+    (delete,) = await kv.history("k", limit=1)
+    await archive_mistake(kv, archive)
+    with pytest.raises(KeyNotFound, match=r"--before \S+ undoes it"):
+        await kv.revert("k", from_backup=archive, to=delete.time, dry_run=True)
 
 
 async def test_command_prints_exact_time_and_source(kv, cluster, archive):
