@@ -40,6 +40,7 @@ PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 # PYTHONPATH also reaches the processes that the tests start.
 ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
 FLOOD_TESTS   := tests/integration/capacity/test_grpc_bounds.py
+SCENARIOS     := tests/simulator/scenarios
 CORE_TESTS    := tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract
 PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/power_loss tests/deploy tests/soak tests/unit docs/examples
 # `make test` collects only these paths, which cover each main mechanism. `make test-medium` collects
@@ -203,9 +204,11 @@ test-medium: $(INSTALLED) ## Run the tests that 'make test' omits, except the sl
 test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)
 	@$(PYTEST) --numprocesses auto $(ARGS)
 
+# Mutants patch the server's modules, so they cannot use the faster compiled core.
 .PHONY: simulations
-simulations: $(INSTALLED) ## Run the simulator's mutants and scenarios
-	@$(PYTEST) --numprocesses auto -m slow tests/simulator $(addprefix --ignore ,$(CORE_TESTS)) $(ARGS)
+simulations: $(INSTALLED) build ## Run the simulator's scenarios on the compiled core, then its mutants
+	@$(ON_COMPILED) --numprocesses auto -m slow $(SCENARIOS) $(ARGS)
+	@$(PYTEST) --numprocesses auto -m slow tests/simulator $(addprefix --ignore ,$(CORE_TESTS) $(SCENARIOS)) $(ARGS)
 
 # These tests wait much of the time, so they get more workers than there are cores.
 .PHONY: clusters
