@@ -77,6 +77,13 @@ class PartialState:
         if not touches(self._holes, self._space, Table.REQUEST):
             yield from self._scan(Table.REQUEST)
 
+    def missing_values(self) -> Iterator[bytes]:
+        """Yield the row keys of the missing large values of current keys."""
+        for key, version in self._scan(Table.CURRENT):
+            value_key = self._value_key(key, version)
+            if value_key and self._engine.get(value_key) is None:
+                yield value_key
+
     def _describe_holes(self) -> None:
         start = table_prefix(self._space, Table.CURRENT)
         end = table_end(self._space, Table.CURRENT)

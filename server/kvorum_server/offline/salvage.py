@@ -347,6 +347,7 @@ class Salvage:
             return latest.meta, True
         if touches(holes, space, Table.META):
             self._complete_meta(group, base, space)
+        self._complete_values([base, *peers], space, holes)
         if is_in_log(latest.meta, newest):
             self._replay_rest(space, newest, copies)
         self._make_consistent(group, space, holes)
@@ -415,6 +416,17 @@ class Salvage:
             except EngineDamage:
                 raise ToolError(f"the settings of group {group} are unreadable; {REMEDY}") from None
             self.engine.write({MetaRow.key(space) + suffix: row})
+
+    def _complete_values(self, copies: list[_Rows], space: int, holes: list[Hole]) -> None:
+        """Copy the missing large values with point reads, as in ``_complete_meta``."""
+        for key in PartialState(self.engine, space, holes).missing_values():
+            for copy in copies:
+                try:
+                    row = copy.source.get(space_prefix(copy.space) + key[SPACE_BYTES:])
+                except EngineDamage:
+                    continue
+                self.engine.write({key: row})
+                break
 
     def _replay_rest(self, space: int, log: RecoveredReplica, copies: list[_Copy]) -> None:
         """Advance `space` to the end of `log`, if a copy can read every row that the entries need.

@@ -428,6 +428,21 @@ async def test_salvage_keeps_or_names_a_write_that_reads_the_history(single, is_
             recover(node.data)
 
 
+def test_salvage_keeps_intact_values_within_the_range_of_a_corrupt_block(single):
+    data = single.nodes[0].data
+    with stopped_node(data) as (_, check), closing(RocksEngine(data / "state", Config())) as engine:
+        first_value = table_prefix(check.replicas[1].space, Table.VALUE)
+        skipped = [key for key, _ in engine.scan(first_value, END)][10:150]
+        # One block of the new table spans the skipped values, which only an older table has.
+        engine.write({key: row for key, row in engine.scan(b"", END) if key not in skipped})
+        _, after = next(engine.scan(skipped[-1] + b"\0", END))
+    corrupt = next(key for key in KEYS if value_of(key) in after)
+    flip(data, corrupt, f"state/{max(data.glob('state/*.sst')).name}")
+    _, rows = salvaged_values(data, KEYS)
+    assert corrupt not in rows
+    assert len(rows) > len(KEYS) - 20
+
+
 def test_salvage_names_a_bounded_number_of_replayed_keys(single):
     data = single.nodes[0].data
     log_entry(data, *(Submission(put=Put(key=key.encode())) for key in KEYS))
