@@ -141,6 +141,8 @@ class KvMachine:
         "_overdue",
         "_overlay",
         "_prefetcher",
+        "_put_response",
+        "_put_result",
         "_queries",
         "_range_was_rejected",
         "_request_ids",
@@ -225,6 +227,9 @@ class KvMachine:
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._limits = NO_LIMITS
         """The limits of the user whose command is being applied."""
+        # Plain puts reuse these messages, because creating one costs more than encoding it.
+        self._put_result = Result()
+        self._put_response = self._put_result.put
         self._range_was_rejected = False
         self.hash_due = False
         self.effort = 0
@@ -528,9 +533,8 @@ class KvMachine:
         # Fast path: the put has no options, and no key in this group is locked. This code must
         # behave like `Operations.put`. The tests in test_kv_model.py cover both paths.
         self._versions.put(put.key, put.value)
-        result = Result()
-        result.put.revision = self._versions.commit()
-        return result.SerializeToString()
+        self._put_response.revision = self._versions.commit()
+        return self._put_result.SerializeToString()
 
     def _run(
         self,
