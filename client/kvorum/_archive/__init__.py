@@ -4,4 +4,7 @@ with the changes. Objects are never modified. See "Archives" in docs/reference/s
 
 A *gap* is a period that the archive cannot restore. A *run* is a sequence of segments in which no
 clock was set back, so that their times increase. An archive may store the same time in two runs.
+
+A cluster *returns to a disk snapshot* when its nodes' disks are reset to an earlier copy. It then
+keeps its id, but reuses revisions for different changes.
 """

@@ -38,12 +38,15 @@ BACKUP_HEADER: Decoder[bytes] = Decoder("backup_header", lambda result: result.b
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """A cut, with the time at which it was taken. `SegmentHeader` has the first four fields."""
+    """The revisions of all partitions, with the time at which they were read."""
 
     time_us: int
+    """The median of the leaders' wall clocks."""
     clock_offset_us: int
+    """`time_us` minus the archiver's wall clock."""
     groups: list[SegmentGroup]
     catalog: bytes
+    """An encoded `BackupHeader` with the feature level, the settings and the users."""
     monotonic_us: int = 0
     """The archiver's monotonic clock, at most `delay_us` after the leaders' clocks were read."""
     delay_us: int = 0
@@ -52,7 +55,10 @@ class Cut:
 
 
 def digest_of(change: HistoryEvent) -> bytes:
-    """Return a digest that differs between two histories. Archives store it."""
+    """Return a digest that distinguishes `change` from a change that has reused its revision.
+
+    Archives store the digest, so its formula must not change.
+    """
     item = change.item
     numbers = b"%d %d %d " % (change.time_us, item.version, len(item.key))
     return checksum_of(numbers + item.key + item.value)
@@ -80,7 +86,7 @@ class ChangeFeed:
         return self._caller.dispatcher.cluster_id
 
     async def cut(self) -> Cut:
-        """Return the current position. Its groups lack `after` and `floor`, which `Tail` sets."""
+        """Return the current cut. Its groups lack `after` and `floor`, which `Tail` sets."""
         # Each round of queries must end in all partitions before the next starts. The first round
         # precedes the reading of the clocks, so its revisions were certainly reached before
         # `time_us`.
@@ -177,7 +183,6 @@ class ChangeFeed:
                 query.changes.after_revision = result.page.changes[-1].item.mod_revision - 1
 
     async def record(self, report: RecordArchive) -> None:
-        """Report the state of an archive to the cluster."""
         await record_archive(self._caller, report)
 
     async def reported_archives(self) -> tuple[ArchiveStatus, ...]:
@@ -203,6 +208,7 @@ class ChangeFeed:
                 return positions, started_us
 
     async def _positions(self, *, await_prepared: bool) -> list[ChangesResult]:
+        """Return the current revision and clocks of each partition."""
         caller = self._caller
         query = Query(changes=ChangesQuery(await_prepared=await_prepared))
         table = await caller.table("backup follow", None)

@@ -15,7 +15,7 @@ from kvorum_proto.command_pb2 import HistoryEvent
 from kvorum_proto.wire.rules import CLOCK_SKEW_US_MAX
 
 BATCH_SEGMENTS = 16
-"""The number of segments that are read concurrently. All reads end before a batch is yielded."""
+"""The number of segments per `Batch`. All their reads end before the batch is yielded."""
 
 GroupChanges = list[tuple[int, HistoryEvent]]
 """Changes with their groups."""
@@ -75,8 +75,8 @@ class ChangeSearch:
             since_us = self._since_us - CLOCK_SKEW_US_MAX
             reached = self._index.first(lambda header: header.time_us >= since_us, run)
             # A segment also has changes from just after its `time_us`, so the range starts one
-            # segment earlier. `first` skips damaged segments, so the range starts at an undamaged
-            # one.
+            # segment earlier. The damaged segments that `Index.first` has skipped may be in the
+            # period too, so the range extends back to an undamaged one.
             earlier = [n for n in reversed(run) if reached is None or n < reached.number]
             before = self._archive.first_readable(earlier)
             first = before.header.number if before else first
@@ -115,7 +115,8 @@ class ChangeSearch:
         location = self._archive.location
         since = time_text(header.since_us)
         if header.number == self._index.numbers[0]:
-            # A search without a start is meant to stop here, unless its whole period is earlier.
+            # Without `since_us`, reaching the start of the archive needs no warning, unless the
+            # whole period is earlier.
             ends_earlier = self._until_us and self._until_us < header.since_us
             if self._since_us is None and not ends_earlier:
                 return ""

@@ -14,7 +14,7 @@ Record = tuple[bytes, int, bytes]
 """A key, its lease, and the encoded item. The item is empty if the key was deleted."""
 
 # `part` is the number of a partition. `start` and `size` locate the encoded item in a separate
-# file.
+# file. `txn` is the id of the change's transaction, and is empty for other writes.
 SCHEMA = """
 PRAGMA journal_mode = OFF;
 PRAGMA cache_size = -32000;
@@ -25,7 +25,7 @@ CREATE TABLE late (id INTEGER PRIMARY KEY, key, unit, prepared_us, is_in_cut);
 # A *late* change was applied after the restored time. Late changes are kept or dropped by *unit*: a
 # whole transaction, or else one revision. The three SELECTs collect a unit in `counted`, which
 # keeps it, if:
-# 1. another part of it is not late, because a transaction must not be split;
+# 1. one of its writes is not late, because a transaction must not be split;
 # 2. it was prepared in all partitions by the restored time, so it may have been acknowledged, and
 #    it has a write up to `cut`, so the segment has all its writes; or
 # 3. a counted unit writes the same key afterwards, because that write may depend on it.
@@ -44,7 +44,8 @@ class SelectedChanges:
     """The changes up to `time_us`, with whole transactions.
 
     In each of `groups`, the time selects a revision between `floor` and `cut`, so that a wrong
-    clock has a bounded effect. Revisions above `through` are ignored.
+    clock has a bounded effect. Revisions above `through` are ignored. See `SegmentGroup` in
+    `kvorum_proto/archive.proto` for these bounds.
     """
 
     def __init__(self, groups: Sequence[SegmentGroup], time_us: int, scratch: Path | None) -> None:
@@ -60,7 +61,9 @@ class SelectedChanges:
         self.log_times: dict[int, int] = {}
         """For each partition, the log time of the last change between `floor` and `time_us`."""
         self.later_log_times: dict[int, int] = {}
-        """For each partition, the log time at `time_us`, counted back from the next change."""
+        """For each partition, an estimate of the log time at `time_us`: the log time of the next
+        change, minus the wall-clock time from `time_us` to that change.
+        """
         self.next_log_times: dict[int, int] = {}
         """For each partition, the log time of the first change after `time_us`."""
 
@@ -128,7 +131,7 @@ class SelectedChanges:
             self.log_times[group] = change.log_time
             return
         self.next_log_times.setdefault(group, change.log_time)
-        # Counting back relies on the change's time. `SegmentTimes` has compared that time with the
+        # The estimate relies on the change's time. `SegmentTimes` has compared that time with the
         # end of the segment only for the revisions up to `start`.
         ahead_us = change.time_us - self._time_us
         if ahead_us > 0 and change.item.mod_revision <= self._groups[group - 1].start:

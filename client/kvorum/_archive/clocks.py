@@ -1,8 +1,11 @@
 """Detect a wrong clock, which makes the times within a segment meaningless.
 
-There are three references: the archiver's wall clock, its monotonic clock, and each partition's log
-time. The *origin* of a log time is the leader's clock minus the log time. The log time pauses while
-a partition has no leader, so its origin may increase. It decreases only if a clock is set back.
+These times come from the leaders' wall clocks. To notice that such a clock was *set* (stepped
+forward or back), the archiver compares it with three references: its own wall clock, its monotonic
+clock, and the partition's log time.
+
+The *origin* of a log time is the leader's clock minus the log time. The log time pauses while a
+partition has no leader, so the origin may increase. It decreases only if a clock is set back.
 
 The functions compare the last stored segment, `last`, with a new `cut`. Monotonic times are not
 stored, so they also accept an `earlier` cut of this process. That is the cut of `last` if this
@@ -18,10 +21,12 @@ TOLERANCE_US = 250_000
 """Smaller errors of the leaders' clocks are ignored."""
 
 OFFSET_TOLERANCE_US = 60_000_000
-"""The tolerance between wall clocks. Two segments may come from archivers on different machines."""
+"""By how much `clock_offset_us`, the leaders' time minus the archiver's, may change between two
+segments. It is large, because the segments may come from archivers on different machines.
+"""
 
 DRIFT_MAX = 0.001
-"""NTP changes the rate of each of two clocks by up to 500 ppm."""
+"""The largest relative drift between two clocks: NTP changes the rate of each by up to 500 ppm."""
 
 
 def tolerance_us(last: SegmentHeader, cut: Cut) -> float:
@@ -46,7 +51,7 @@ def is_measured(last: SegmentHeader, earlier: Cut | None) -> bool:
 
 
 def steady_time_us(header: SegmentHeader) -> int:
-    """Return the *steady time* of `header`: the retention's clock, which no wall clock affects."""
+    """Return the *steady time* of `header`, by which segments expire. No wall clock affects it."""
     if header.steady_time_us:
         return header.steady_time_us
     # Release 0.5 has recorded only the log time.
@@ -77,9 +82,9 @@ def was_clock_set(last: SegmentHeader, cut: Cut, earlier: Cut | None) -> bool:
     if abs(cut.clock_offset_us - last.clock_offset_us) > OFFSET_TOLERANCE_US:
         return True
     if earlier is None:
-        # A restarted archiver has no monotonic reference. A clock that was set back may have been
-        # corrected if it has now passed the end of the previous run, and has advanced more than the
-        # log time.
+        # A restarted archiver has no monotonic reference, so a clock that was set forward looks
+        # like an outage: the clock has advanced more than the log time. The clock counts as set
+        # only if it was set back at the start of this run, and has now passed its old value.
         uncounted_us = cut.time_us - last.time_us - elapsed_us(last, cut, None)
         has_passed = last.time_us < last.previous_run_end_us <= cut.time_us
         return has_passed and uncounted_us > tolerance_us(last, cut)
@@ -104,8 +109,10 @@ def interrupted_groups(last: SegmentHeader, ends: Sequence[SegmentGroup], cut: C
     """Return the partitions that may have returned to a disk snapshot since `last`.
 
     A snapshot that lacks a partition's last archived change is older than that change. It therefore
-    sets the log time back by at least the time for which the partition has been idle. `ends` is the
-    result of `Tail.ends`.
+    sets the log time back by at least the time for which the partition has been idle, and moves the
+    origin by as much. An outage of that duration looks the same.
+
+    `ends` is the result of `Tail.ends`.
     """
     groups = set()
     for group, (before, end, now) in enumerate(zip(last.groups, ends, cut.groups, strict=True), 1):

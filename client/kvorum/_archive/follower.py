@@ -1,7 +1,10 @@
 """The *archiver*, which runs ``kvorum backup follow``. Messages call it a follower.
 
-Each *step* takes a cut of the cluster and appends the changes up to it as one segment. If the chain
-of segments cannot be continued, the tail gets a *problem*, and the step first saves a new base.
+Each *step* takes a cut of the cluster and appends the changes up to it as one segment to the end of
+the archive, the *tail*. An *idle step* finds nothing that needs a segment (see `Tail.needs`).
+
+A *chain* is a base and the segments that follow it. If the last chain cannot be continued,
+`Tail.problem` has the reason, and the step first saves a new base.
 
 All state can be read from the archive again, so an archiver may stop at any time. Several may share
 an archive: the store accepts each segment number only once, and the loser reads the new tail.
@@ -53,7 +56,7 @@ from kvorum_proto.command_pb2 import ChangePage
 from kvorum_proto.threads import in_daemon_thread
 
 FINISH_SECONDS = 8
-"""Docker sends SIGKILL ten seconds after SIGTERM."""
+"""The time limit for the last segment. Docker sends SIGKILL ten seconds after SIGTERM."""
 UPKEEP_SECONDS = 600
 """The longest pause between maintenance runs, and between attempts to save a base."""
 RETRY_SECONDS = 1.0
@@ -61,13 +64,14 @@ RETRY_SECONDS = 1.0
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """`report` receives an event's name and text. `progress` opens a progress bar."""
-
     keep_seconds: float | None
-    """With None, `inherited_keep_us` applies."""
+    """The retention period. With None, `inherited_keep_us` chooses it."""
     interval_seconds: float
+    """The time between the starts of two steps."""
     report: Callable[[str, str], None]
+    """Receives the name and the text of each event to log."""
     progress: Callable[[str], AbstractContextManager[Show]]
+    """Opens a progress bar with the given label."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +85,7 @@ class _Draft:
 
 
 class _BaseBackoff:
-    """Limits unplanned bases, because each one pauses writers and takes space."""
+    """Delays repeated bases after a `Tail.problem`, because each pauses writers and takes space."""
 
     def __init__(self, first_seconds: float) -> None:
         self._first_seconds = first_seconds
@@ -137,9 +141,7 @@ class Archiver:
         self._earlier_cut: Cut | None = None
         """The argument `earlier` of the functions in `clocks`."""
         self._idle: _Draft | None = None
-        """The last step since the tail that needed no segment. It is stored only if a gap
-        follows.
-        """
+        """The latest idle step after the last segment. It is stored only if a gap follows."""
         self._unconfirmed: _Draft | None = None
         """An upload that may have succeeded although it was not acknowledged."""
         self._keep_us = DEFAULT_KEEP_US
@@ -147,7 +149,7 @@ class Archiver:
 
     @classmethod
     async def connect(cls, client: BackupMethods, store: Store, options: Options) -> "Archiver":
-        """Check the cluster and the store. Errors are not retried, because they may be typos."""
+        """Check the cluster and the store. Errors are not retried, as a typo may cause them."""
         archive = Archive(store, (await ChangeFeed(client).connect()).hex())
         tail = await in_daemon_thread(lambda: Tail.read(archive))
         archiver = cls(client, archive, tail, options)
@@ -161,11 +163,11 @@ class Archiver:
         return archiver
 
     async def _check_new_archive(self) -> None:
-        """Report damage if the location is empty although the cluster has a report of it."""
+        """Report damage if the store is empty although the cluster was archived to it before."""
         if not await self._reporter.is_known():
             return
-        # The report may be from an archiver that has just started the archive, or from before
-        # `recover --force-new-cluster`, which changes the cluster's folder.
+        # Segments in any cluster's folder mean that the archive was not lost: another archiver has
+        # just started it, or `recover --force-new-cluster` has changed this cluster's id.
         store = self._archive.store
         if await in_daemon_thread(lambda: archived_clusters(store, store.names(""))):
             return
@@ -185,7 +187,10 @@ class Archiver:
             raise errors.exceptions[0] from None
 
     async def finish(self) -> None:
-        """Save the last interval after `run` was cancelled, or warn within `FINISH_SECONDS`."""
+        """Save the remaining changes after `run` was cancelled.
+
+        Warn if that fails or takes more than `FINISH_SECONDS`.
+        """
         try:
             # Before Python 3.11.3, `asyncio.timeout` raises CancelledError instead of TimeoutError
             # in a task that has been cancelled before.
@@ -375,7 +380,7 @@ class Archiver:
     async def _save_segment(self, cut: Cut, *, even_if_idle: bool = False) -> bool:
         """Complete the archive up to `cut`. Return False if another archiver was first.
 
-        Unless `even_if_idle` is set, a segment that `Tail.needs` rejects is only kept as `_idle`.
+        Unless `even_if_idle` is set, an idle step is not stored, but kept as `_idle`.
         """
         await self._update_keep()
         header = self._tail.next_header(cut, self._new, self._oldest, self._earlier_cut)
@@ -385,7 +390,7 @@ class Archiver:
         if even_if_idle or self._tail.needs(header):
             if not await self._write(draft):
                 return False
-            if self._tail.last.header is not header:  # only the idle time was stored
+            if self._tail.last.header is not header:  # `_write` has stored `_idle` instead
                 return await self._save_segment(cut, even_if_idle=even_if_idle)
         else:
             self._idle = draft

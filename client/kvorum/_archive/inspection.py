@@ -10,9 +10,10 @@ from kvorum_proto.archive_pb2 import ArchiveBase
 
 @dataclass(slots=True)
 class Report:
-    """The contents of one cluster's archive. `periods` holds pairs of Unix microseconds."""
+    """The contents of one cluster's archive. The counts omit damaged and expired objects."""
 
     periods: list[tuple[int, int]] = field(default_factory=list)
+    """The first and the last time of each restorable period, in Unix microseconds."""
     problems: list[str] = field(default_factory=list)
     bases: int = 0
     segments: int = 0

@@ -1,11 +1,12 @@
-"""Choose the leases of a restored state. They are kept on disk, like the changes.
+"""Choose the leases of a restored state. They are kept in a temporary SQLite database.
 
 From feature level 8, each write records its lease. For an older write, a segment describes the
 lease only if it still existed when the archiver read it. Each put with a TTL ends the key's
 previous lease, so the lease of a key that was refreshed often may be unknown.
 
 A key with a TTL is restored with its remaining time if that is known. Keep-alives are not archived,
-so every other lease gets its full TTL.
+so every other known lease gets its full TTL. An unknown lease gets the TTL of another version of
+its key if possible, and otherwise expires immediately.
 """
 
 import enum
@@ -24,10 +25,10 @@ class Origin(enum.IntEnum):
     """
 
     LATER = 0
-    """A change after the restored time. The first one counts."""
+    """A change after the restored time. Of several, the first is used."""
     BASE = 1
     EARLIER = 2
-    """A change up to the restored time. The last one counts."""
+    """A change up to the restored time. Of several, the last is used."""
 
 
 # `part` is the number of a partition.
@@ -55,7 +56,8 @@ SELECT ttl_ms, owner FROM own CROSS JOIN versions CROSS JOIN leases ON part = :p
 WHERE key = :key AND is_private ORDER BY revision < at, abs(revision - at) LIMIT 1
 """
 
-# The leases of `Lease` objects and locks are omitted, because they end with their clients.
+# The used leases without a description. The ids from `MANAGED_LEASE_MIN` on are omitted: they
+# belong to `Lease` objects and locks, whose leases end with their clients anyway.
 CREATE_UNKNOWN = """
 CREATE TABLE unknown AS SELECT part, id, key, keys FROM used LEFT JOIN leases USING (part, id)
 WHERE ttl_ms IS NULL AND id < ?
@@ -188,9 +190,7 @@ class Leases:
         return True
 
     def encoded(self, group: int, log_time: int) -> Iterator[bytes]:
-        """Yield the leases of `group` at `log_time` in id order. An unknown one expires
-        immediately.
-        """
+        """Yield the leases of `group` at `log_time` in id order."""
         # All records of a block have the same layout, so either each has a remaining time or none
         # has. Both 0 and None stand for the full TTL.
         count = "SELECT count(deadline) FROM leases WHERE part = ?"
@@ -202,7 +202,7 @@ class Leases:
         for lease, ttl_ms, is_ending, is_private, owner, deadline in self._db.execute(
             query, (group,)
         ):
-            if not ttl_ms:  # an unknown lease is restored as one that is ending
+            if not ttl_ms:  # an unknown lease, whose keys the restored cluster deletes
                 yield encode_lease(
                     lease,
                     ttl_ms=1,

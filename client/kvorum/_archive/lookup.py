@@ -131,7 +131,7 @@ class Index:
         return segment.header if segment else None
 
     def latest(self) -> SegmentHeader:
-        """Return the last segment."""
+        """Return the last segment. Raise `Damaged` instead of falling back to `newest`."""
         try:
             return self.archive.segment(self.numbers[-1]).header
         except Damaged as damage:
@@ -204,7 +204,8 @@ class Index:
         # `_run_start_may_contain` checks the gap between two runs.
         if is_later and following.number == following.run_start:
             return False
-        # After a disk snapshot, not even the log time shows for how long the gap has lasted.
+        # Without `previous`, the cluster may have returned to a disk snapshot, which sets the log
+        # time back. Only a monotonic clock can then show for how long the gap has lasted.
         if not is_later and not following.previous and not following.is_gap_measured:
             return True
         # A damaged or expired predecessor may have had the time.
@@ -264,8 +265,9 @@ def locate(location: str, time_us: int | None) -> tuple[Index, SegmentHeader]:
 def only_archive(location: str) -> Archive:
     """Return the archive at `location`, which must select one cluster."""
     archives = open_archives(location)
-    # The time does not identify the cluster: staging may cover a gap of production, and the newest
-    # cluster may be an empty one that started after the disks were lost.
+    # The requested time cannot select the cluster: a test cluster may cover a time at which the
+    # production cluster has a gap, and the newest cluster may be an empty one that started after
+    # the disks were lost.
     if len(archives) > 1:
         choices = " or ".join(map(_describe, archives))
         raise InvalidArchive(f"{location} holds several clusters; give {choices}")

@@ -47,7 +47,7 @@ class Merge:
     show: Show = show_nothing
 
     def write(self, file: BinaryIO, warn: Callable[[str], None]) -> None:
-        """Write the backup. `warn` reports unknown leases, and the use of an earlier base."""
+        """Write the backup. `warn` reports uncertain TTLs, and the use of an earlier base."""
         base = self.target.base
         while True:
             try:
@@ -99,11 +99,11 @@ class Merge:
     def _collect(self, base: ArchiveBase, changes: SelectedChanges) -> list[SegmentHeader]:
         """Fill `changes`, and return the last two headers with a catalog.
 
-        `_header` needs two, because it may ignore the users of the last one. The first changes may
-        be in the base already. Applying them again has no effect.
+        `_header` needs two, because it may ignore the users of the last one.
         """
         catalogs: list[SegmentHeader] = []
         done = 0
+        # The first changes may be in the base already. Applying them again has no effect.
         for segment in self.archive.chain(base.first_segment, self.target.number):
             for group, page in self.archive.pages(segment):
                 changes.add(group, page)
@@ -142,8 +142,8 @@ class Merge:
         for segment in catalogs:
             header.level = max(header.level, segment.catalog.level)
             header.settings.update(segment.catalog.settings)
-            # Changes of users are not dated. Those in the target segment may be later than the
-            # time, and may be the very mistake to undo, so they count only at the segment's end.
+            # Changes of users are not dated. Those in the target segment may be later than
+            # `time_us`, and may be the mistake to undo, so they count only at the segment's end.
             if segment.number < self.target.number or self.time_us == segment.time_us:
                 header.ClearField("users")
                 if segment.catalog.HasField("users"):

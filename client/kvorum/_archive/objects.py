@@ -28,19 +28,21 @@ def show_nothing(_activity: str, _done: int, _total: int | None) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ArchiveSegment:
-    """A verified segment. A large one stores its changes in a separate object, the *body*.
-
-    `size_bytes` includes the body, but `pages` does not.
-    """
+    """A verified segment. A large one stores its changes in a separate object, the *body*."""
 
     header: SegmentHeader
     checksum: bytes
     size_bytes: int
+    """Includes the body."""
     pages: list[tuple[int, bytes]]
+    """Each encoded `ChangePage` with its group. `Archive.pages` also reads those in the body."""
 
 
 class Archive:
-    """The folder of the cluster with the hexadecimal id `cluster`. Reads raise `Damaged`."""
+    """The folder of the cluster with the hexadecimal id `cluster`.
+
+    Reading a missing or corrupt object raises `Damaged`.
+    """
 
     def __init__(self, store: Store, cluster: str) -> None:
         self.store = store
@@ -158,7 +160,7 @@ class Archive:
 
     @contextmanager
     def base(self, base: ArchiveBase) -> Iterator[BackupReader]:
-        """Open a base. The block must read it to its end."""
+        """Open a base. The caller must read all its blocks, so that the checksum is verified."""
         with self._open(base.file.name) as (file, name):
             reader = BackupReader(file, name)
             if reader.header.cluster_id.hex() != self.cluster:
@@ -167,7 +169,7 @@ class Archive:
         _check_identity(name, reader.stated_checksum, base.file)
 
     def verify(self, base: ArchiveBase, show: Show = show_nothing) -> None:
-        """Read a whole base."""
+        """Read all blocks of `base`, which verifies their checksums."""
         with self.base(base) as reader:
             for _ in reader.blocks():
                 show("verifying", reader.offset, base.file.size_bytes)

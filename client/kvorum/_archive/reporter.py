@@ -52,7 +52,6 @@ class Reporter:
         return any(archive.location == self._location for archive in archives)
 
     def add_gap(self, start_us: int, end_us: int) -> None:
-        """Include a gap in the next report."""
         self._findings.gap_start_us, self._findings.gap_end_us = start_us, end_us
 
     @property

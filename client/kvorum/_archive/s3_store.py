@@ -22,7 +22,7 @@ THROTTLED_SECONDS_MAX = 120
 
 PART_BYTES = 8 << 20
 PARTS_MAX = 9000
-"""S3 accepts 10,000 parts."""
+"""Leaves a margin below S3's limit of 10,000 parts per upload."""
 
 PORT_MAX = 65_535
 VARIABLES = (
@@ -146,7 +146,7 @@ def _check_variables() -> None:
 
 
 def reason_of(message: str) -> str:
-    """Summarize an error of obstore, without credentials. A response body may repeat them.
+    """Summarize an error of obstore, without the credentials that a response body may contain.
 
     >>> reason_of("403: <Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>AKIA1")
     'the store responded with InvalidAccessKeyId; check the bucket and the AWS_* variables'

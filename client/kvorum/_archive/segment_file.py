@@ -17,8 +17,6 @@ FORMAT = 1
 
 
 class SegmentWriter(BlockWriter):
-    """Writes a segment to `file`."""
-
     def __init__(self, file: BinaryIO, header: SegmentHeader) -> None:
         super().__init__(file.write)
         self._preamble(MAGIC, FORMAT)

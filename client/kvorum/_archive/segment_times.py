@@ -12,9 +12,12 @@ from kvorum_proto.archive_pb2 import SegmentGroup, SegmentHeader
 from kvorum_proto.command_pb2 import ChangePage, HistoryEvent
 
 CHANGE_TOLERANCE_US = 20_000_000
-"""A change is dated when it is proposed, and an election can delay its commit."""
+"""By how much the time of a change may be out of order. A change is dated when it is proposed, and
+an election can delay its commit.
+"""
 
 Period = tuple[int, int]
+"""A start and an end in Unix microseconds."""
 
 
 class SegmentTimes:
@@ -50,7 +53,7 @@ class SegmentTimes:
         header.since_us = header.time_us
         if any(times.was_set_back for times in self._partitions):
             header.run_start = header.number
-        # Each partition may have another leader, so its readings do not limit the other clocks.
+        # The partitions may have different leaders, so a time counts if any one may have shown it.
         periods = (period for times in self._partitions for period in times.periods())
         header.is_gap_measured = self._is_measured
         header.ClearField("gap_times")
@@ -76,7 +79,7 @@ class _PartitionTimes:
         self._tolerance_us = tolerance_us(last, cut)
         counted_us = (self._end.log_time - self._start.log_time) * 1000
         self._paused_us = elapsed_us(last, cut, earlier) - counted_us
-        """The time that the log time has not counted. It may lie between any two readings."""
+        """For how long the log time has paused. The pause may be between any two readings."""
         self._latest_us = header.since_us
         self._origin_us = self._start.log_origin_us
         """The highest origin so far. See `clocks` for the term."""

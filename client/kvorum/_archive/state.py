@@ -1,4 +1,4 @@
-"""Turn one time of an archive into a temporary backup file."""
+"""Write an archive's state at a given time to a temporary backup file."""
 
 import io
 import tempfile
@@ -17,7 +17,7 @@ from kvorum_proto.times import from_microseconds, to_microseconds
 
 @dataclass(frozen=True, slots=True)
 class ArchivedState:
-    """A backup `file` of `time`."""
+    """An open backup `file` with the state at `time`."""
 
     file: BinaryIO
     time: datetime
@@ -37,7 +37,10 @@ def archived_state(
     scratch: Path | None = None,
     show: Show = show_nothing,
 ) -> Iterator[ArchivedState]:
-    """Yield the state at `to`, or the latest, in a temporary file in `scratch`."""
+    """Yield the state at `to`, or the latest, in a temporary file in the directory `scratch`.
+
+    See `Merge.write` for `warn`.
+    """
     time_us = None if to is None else to_microseconds(to)
     index, target = locate(location, time_us)
     if not time_us:

@@ -50,16 +50,17 @@ class Store(Protocol):
         """Like `names`, for a large `folder` without subfolders."""
         ...
 
-    def exists(self, name: str) -> bool:
-        """Return whether the object exists."""
-        ...
+    def exists(self, name: str) -> bool: ...
 
     def open(self, name: str) -> AbstractContextManager[BinaryIO]:
         """Open an object for sequential reading. Raise `Damaged` if it is missing."""
         ...
 
     def create(self, name: str, file: BinaryIO) -> bool:
-        """Store the whole `file` atomically and durably. Return False if the name is taken."""
+        """Store the whole `file` atomically and durably. Return False if the name is taken.
+
+        A store may skip that check for a file larger than `EXCLUSIVE_BYTES_MAX`.
+        """
         ...
 
     def delete(self, name: str) -> None:

@@ -1,4 +1,7 @@
-"""The end of an archive, to which an archiver appends."""
+"""The end of an archive, to which an archiver appends.
+
+`kvorum_proto/archive.proto` defines the revisions `after`, `floor`, `start` and `through`.
+"""
 
 import io
 from collections.abc import Sequence
@@ -29,8 +32,9 @@ class NewBase:
 
     base: ArchiveBase
     revisions: list[int]
+    """The revision of each partition in the base."""
     ends: Sequence[SegmentGroup] = ()
-    """The `revisions` with their digests."""
+    """The `revisions` with the digests of their changes, for `ChangeFeed.continues`."""
 
     def precedes(self, header: SegmentHeader) -> bool:
         """Return whether all writes in the base precede the time of `header`."""
@@ -40,14 +44,12 @@ class NewBase:
 
 @dataclass(frozen=True, slots=True)
 class Tail:
-    """The `last` undamaged segment and the `number` of the next.
-
-    With a `problem`, the next segment must start from a new base.
-    """
-
     number: int
+    """The number of the next segment."""
     last: ArchiveSegment
+    """The last undamaged segment, or a placeholder with the number 0 if there is none."""
     problem: str = ""
+    """Why the next segment must start from a new base, or "" if it can continue `last`."""
     is_damaged: bool = False
     """Whether the `problem` is a missing or corrupt object."""
 

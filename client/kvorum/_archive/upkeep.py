@@ -1,4 +1,4 @@
-"""The archiver's checks of a store, a new base and the objects that may expire."""
+"""Check a store and a new base, and decide when a base is due and which objects expire."""
 
 import hashlib
 import io
@@ -18,7 +18,9 @@ from kvorum_proto.wire.backup_file import ItemsBlock
 DAY_US = 86_400_000_000
 DEFAULT_KEEP_US = 30 * DAY_US
 IDLE_BASE_US = 7 * DAY_US
-"""Even an idle cluster needs new bases, because a restore reads all segments since the last one."""
+"""The time between the bases of an idle cluster. Such a cluster still gets segments, and a restore
+reads all segments since the last base.
+"""
 OUTGROWN_BYTES_MIN = 256 << 20
 """A new base is also due when the segments since the current base are larger than that base, and
 larger than this size.
@@ -51,8 +53,9 @@ def inherited_keep_us(archive: Archive, last: SegmentHeader) -> int:
     """Return the retention without ``--keep``: the default, or the archive's if that is longer."""
     if last.keep_us or not last.number:
         return max(last.keep_us, DEFAULT_KEEP_US)
-    # Release 0.5 did not record the retention. With the default, its archives reach back up to two
-    # days further, because segments expire together with their daily base.
+    # Release 0.5 did not record the retention, so it is inferred from the oldest segment. Segments
+    # expire together with their daily base, so an archive with the default retention may reach back
+    # up to two days further than that retention.
     first = archive.first_readable(Index(archive).numbers)
     if first is None:
         return DEFAULT_KEEP_US
