@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ArchivedSelection:
-    """Filters for the changes of `key` in `namespace`. The bounds are inclusive."""
+    """Filters for the changes of `key` in `namespace`, in the archive at `location`.
+
+    `since` and `until` are inclusive revisions or times. `author` is an `author_label`.
+    """
 
     location: str
     namespace: bytes
@@ -100,6 +103,7 @@ class ArchivedSelection:
             )
 
     def _reject_revisions(self, name: bytes) -> None:
+        """Reject a revision as a bound if the selected keys span several partitions."""
         if not self.is_prefix or share_a_tag(*range_of(None, None, name)):
             return
         for bound in (self.since, self.until):
@@ -111,7 +115,7 @@ class ArchivedSelection:
 
     def _accepts(self, change: HistoryEvent) -> bool:
         def position(bound: int | datetime) -> int:
-            """Return a negative number if the change precedes `bound`, and 0 if it is at it."""
+            """Return the revision or the time of the change, minus `bound`."""
             if isinstance(bound, int):
                 return change.item.mod_revision - bound
             return change.time_us - to_microseconds(bound)

@@ -32,16 +32,19 @@ class Written(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ChangedKeys:
-    """The keys of a `Bulk`, in key order, and its oldest change."""
+    """The keys of a `history.Bulk`, in key order, and its oldest change, `first`."""
 
     timeline: Timeline
     keys: list[Written]
     first: HistoryEvent
     is_series: bool
-    """Whether the writes were separate requests, so that a preview must list every key."""
+    """See `history.is_series`. A series may include unrelated writes, so a preview must list every
+    key.
+    """
 
     @classmethod
     async def read(cls, timeline: Timeline, spans: Iterable[Span], signature: str) -> "ChangedKeys":
+        """Read the keys of the `history.Bulk` that has these `spans` and this `signature`."""
         timeline.require("a bulk change")
         keys: dict[bytes, Written] = {}
         oldest = None

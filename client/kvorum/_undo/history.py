@@ -1,4 +1,4 @@
-"""Select past changes by time and author, and fold the changes of a bulk operation."""
+"""Select past changes by time and author, and combine each bulk change into one entry."""
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
@@ -41,7 +41,10 @@ class Span(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BulkChange:
-    """A transaction, a range delete, or one author's quick writes, of ten or more keys.
+    """A change of ten or more keys, which the history lists as one entry.
+
+    It is a transaction, a range delete, or a series of one author's puts or deletes that are at
+    most 0.5 seconds apart.
 
     Returned by `AsyncClient.folded_history`; users do not construct it.
 
@@ -95,7 +98,10 @@ def author_label(change: HistoryEvent) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """Filters for the changes of `timeline`. The bounds are inclusive."""
+    """Filters for the changes of `timeline`.
+
+    `since` and `until` are inclusive revisions or times. `author` is an `author_label`.
+    """
 
     timeline: Timeline
     since: int | datetime | None = None
@@ -103,7 +109,7 @@ class Selection:
     author: str | None = None
 
     async def changes(self, limit: int = 0) -> AsyncIterator[Change]:
-        """Yield up to `limit` changes, newest first, with the groups merged by time."""
+        """Yield up to `limit` changes (0 for all), newest first, merging the groups by time."""
         self.timeline.require("the history of a prefix, or with a filter,")
         newest = await self.timeline.now()  # waits for committed transactions
         for bound in (self.since, self.until):
@@ -197,7 +203,7 @@ class Selection:
 
 
 async def writes(changes: AsyncIterator[Change]) -> AsyncIterator[tuple[int, list[HistoryEvent]]]:
-    """Yield the changes of each revision together, with their group."""
+    """Yield each *write*, which is the list of the changes of one revision, with its group."""
     write: list[HistoryEvent] = []
     write_group = 0
     write_revision = 0
@@ -255,11 +261,12 @@ class Bulk:
     """A `BulkChange` that is being collected. It changes no key twice."""
 
     signature: str
+    """The `signature_of` each of its writes."""
     kind: str
     prefix: bytes
     first: HistoryEvent
     position: int
-    """The number of changes that precede the bulk in the list, which is newest first."""
+    """The index of the bulk's newest change among all changes, which are listed newest first."""
     keys: set[bytes] = field(default_factory=set)
     spans: dict[int, Span] = field(default_factory=dict)
     """The revisions in each group. They may include the writes of other signatures."""
@@ -285,7 +292,9 @@ class Bulk:
 class _BulkCollector:
     """Collects writes, which arrive newest first, into bulks.
 
-    Every write joins a `Bulk`, because only older writes show whether that reaches `BULK_KEYS_MIN`.
+    Every write joins a `Bulk`, because only the older writes that follow show whether the bulk
+    reaches `BULK_KEYS_MIN`. A smaller bulk is output as its single changes.
+
     Concurrent writers interleave, so several bulks can grow at the same time. The output waits for
     the bulk of the newest pending change to be complete, which keeps it in order.
     """
@@ -307,7 +316,7 @@ class _BulkCollector:
         if bulk is None or not self._may_join(bulk, write):
             bulk = Bulk(signature, _kind_of(write), first.item.key, first, self._position)
             self._growing[signature] = bulk
-        # Single changes are listed only if the bulk stays small, so the others need not be kept.
+        # A bulk of `BULK_KEYS_MIN` keys is output as one entry, so further changes are not kept.
         for number, change in enumerate(write, len(bulk.keys)):
             if number >= BULK_KEYS_MIN:
                 break

@@ -45,7 +45,8 @@ class HistoryMethods(KeyValue):
         """Return the puts and deletes that have not been compacted, with their times and users.
 
         For a large prefix, a node searches the changes of whole partitions. `since` and `until`
-        shorten the search. A prefix and the filters require feature level 6.
+        shorten the search. Without `from_backup`, a prefix and the filters (`since`, `until` and
+        `author`) require feature level 6.
 
         Args:
             key: A single key. It may have been deleted.
@@ -53,16 +54,18 @@ class HistoryMethods(KeyValue):
             since: The earliest revision or time to include. If it is before the retained history,
                 the result may be incomplete, which causes a `UserWarning`.
             until: The latest revision or time to include.
-            author: Only the changes of this user, or of `"(anonymous)"` or `"(expired)"`.
+            author: Only the changes of this user, of clients without a user (`"(anonymous)"`), or
+                of lease expiries (`"(expired)"`).
             limit: The maximum number of events; 0 means no limit.
             from_backup: Search this archive instead of the cluster: a directory or
-                `s3://BUCKET/PREFIX`. Give `since` or `until` to read less of it. A gap or damage
-                causes a `UserWarning`.
+                `s3://BUCKET/PREFIX`. Give `since` or `until` to read less of it. If it lacks a part
+                of that period, a `UserWarning` is issued.
             timeout: The longest time to wait for the search to advance, in seconds.
 
         Returns:
             The latest events, newest first. Those of different partitions are ordered by time. For
-            a single key without filters, the cluster includes the current value at any age.
+            a single key without filters or `from_backup`, they include the put of the current
+            value, even if it is older than the retained history.
 
         Raises:
             ArchiveError: The archive is unreadable, or holds several clusters.

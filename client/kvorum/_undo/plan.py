@@ -1,4 +1,7 @@
-"""Compare the current keys with an earlier state, and store the difference in a temporary file."""
+"""Compare the current keys with an earlier state, and store the difference in a temporary file.
+
+`BackupSelector` and `BackupState` supply the earlier state if it comes from a backup.
+"""
 
 import asyncio
 import heapq
@@ -31,17 +34,19 @@ BATCH_KEYS_MAX = 500
 Each key counts twice, as a read and as a write, and ``transaction_keys_max`` defaults to 1000.
 """
 BATCH_BYTES_MAX = REQUEST_BYTES_MAX - 1024
+"""The most bytes of one partition's rows. The margin is for the other fields of the request."""
 ROW_OVERHEAD_BYTES = 48
+"""An allowance for the encoding of a row in a request, apart from its key and value."""
 
 
 class Row(NamedTuple):
-    """One step of a revert. `value` is None for a delete."""
+    """One step of a revert. `value` is None for a delete or a skip."""
 
     action: Action
     key: bytes
     value: bytes | None
     revision: int
-    """The key's revision at the preview, or 0 if it was absent."""
+    """The key's mod revision at the preview, or 0 if it was absent."""
     deadline: int = 0
     """The log time at which the written key expires, or 0 if it is permanent."""
 
@@ -69,7 +74,7 @@ class Spool:
         return Spool, (self._file.read(),)
 
     def add(self, rows: list[Any]) -> tuple[int, int]:
-        """Store `rows`, and return their location."""
+        """Store `rows`, and return their *location*: the offset and the size."""
         offset = self._file.seek(0, os.SEEK_END)
         size = self._file.write(marshal.dumps(rows))
         return offset, size
@@ -89,9 +94,10 @@ class RevertStep(NamedTuple):
         action: `"restore"` for a key that was deleted, `"change"` for one whose value differs or
             that got a lease, `"delete"` for one that did not exist, or `"skip"` for one that had a
             lease or is new and has one. With `with_ttl`, a key that had a TTL and would still exist
-            is not skipped. If it would have expired but is now permanent, it is deleted.
+            is restored or changed, unless it has kept that TTL. If it would have expired but is now
+            permanent, it is deleted.
         key: The key.
-        value: The value to write, or None.
+        value: The value to write, or None for a delete or a skip.
     """
 
     action: Action
@@ -109,16 +115,18 @@ class Revert:
         restored: The number of deleted keys to restore.
         changed: The number of keys whose value is changed back.
         deleted: The number of keys to delete.
-        skipped: The number of keys that differ, but are left to their lease.
+        skipped: The number of keys that differ, but are not reverted because of a lease or TTL.
         expiring: The number of restored or changed keys that get the rest of their earlier TTL.
         time: The time of the earlier state, or None for a revision.
         revision: The revision of the earlier state, or None for a time or a backup.
-        target: The earlier state as text. A preview includes the time of a revision.
+        target: `time` or `revision` as text. With `dry_run`, a revision is followed by its time.
         source: For an archive, the folder that was read, which ends with the cluster id. Otherwise
             None.
-        authors: In a preview, the last author of each key to write. Above 500 keys, only some.
+        authors: With `dry_run`, the author of the last change of each key to write, if the history
+            has that change. With more than 500 keys, further authors may be missing.
         warnings: Messages about a doubtful target, pattern or backup, or about skipped keys.
-        conflicts: The keys that were not written because they changed after the preview.
+        conflicts: The keys that were not written because they changed after the *preview*, the
+            moment at which `revert` compared them with the earlier state.
     """
 
     # Older pickles lack these attributes.
@@ -155,7 +163,10 @@ class Revert:
 
     @property
     def atomic(self) -> bool:
-        """Whether the writes fit in one transaction: 500 keys and 2 MiB in each partition."""
+        """Whether the writes fit in one transaction: 500 keys and 2 MiB in each partition.
+
+        The revert of a single key is atomic at any size.
+        """
         return len(self._batches) <= 1
 
     def steps(self) -> Iterator[RevertStep]:
@@ -312,11 +323,12 @@ class BackupState:
     ) -> None:
         self.time = from_microseconds(header.created_ms * 1000)
         self.source: str | None = None
+        """As in `Revert`."""
         self.source_warnings: list[str] = []
         self._header = header
-        # The keys of a partition that `--without` has omitted must not be deleted. An older header
-        # does not list the omitted partitions. Any empty partition is then doubtful: its keys are
-        # deleted, with a warning.
+        # A partition is *doubtful* if `backup save --without` may have omitted it. If the header
+        # lists the omitted partitions, their current keys are kept. An older header has no such
+        # list, so every empty partition is doubtful, and its keys are deleted with a warning.
         self._is_marked = header.HasField("omitted")
         self._doubtful = set(header.omitted.groups) if self._is_marked else empty_groups
         self._items = items

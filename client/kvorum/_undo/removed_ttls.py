@@ -54,13 +54,16 @@ class TtlClock(NamedTuple):
 class Removal(NamedTuple):
     """A change that removed a key's TTL, or the expiry of the key.
 
-    `lease` is the removed lease, or 0 for an expiry. `revision` is 0 if the history has neither.
+    `revision` is 0 if the history has no such change. `lease` is the removed lease, or 0 for an
+    expiry.
     """
 
     revision: int = 0
     lease: int = 0
     deadline: int = 0
-    """The log time at which the key would have expired, or 0 if too little time remains."""
+    """The log time at which the key would have expired. It is 0 if that time has passed, or is
+    closer than the shortest TTL.
+    """
     shorter_leases: tuple[int, ...] = ()
     """The key's later leases that end before `deadline`.
 

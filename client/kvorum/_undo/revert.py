@@ -79,20 +79,23 @@ class RevertMethods(KeyValue):
             key: A single key.
             prefix: Select the keys with this prefix instead. It must not be empty.
             everything: Select all keys instead.
-            match: Revert only keys that match one of these `fnmatch` patterns as a whole. Their
-                common start is the default for `prefix`.
+            match: Revert only keys that match one of these `fnmatch` patterns as a whole. The
+                patterns' common start, up to the first wildcard, is the default for `prefix`.
             exclude: Do not revert keys that match one of these patterns.
             only: Limit the actions to `"restore"`, `"change"`, `"delete"`, or several of them.
             to: The revision or the time of the earlier state.
             before: Instead of `to`, the revision or the time of the first change to undo.
-            from_backup: Instead of `to`, the path of a backup, or a backup open for binary reading.
-                With a time as `to` or `before`, an archive: a directory or `s3://BUCKET/PREFIX`.
+            from_backup: Read the earlier state from a backup or an archive. A backup is a path or a
+                file open for binary reading, and replaces `to`. An archive is a directory or
+                `s3://BUCKET/PREFIX`, and requires a time as `to` or `before`.
             with_ttl: Also revert the keys that had a TTL and would not have expired yet. They get
-                their remaining time. Requires feature level 8, and excludes `from_backup`. Other
-                skipped keys cause a `UserWarning`, unless they would have expired.
+                their remaining time. Requires feature level 8, and excludes `from_backup`. Keys
+                that are still skipped cause a warning, except for deleted keys that would have
+                expired.
             skip_conflicts: As in `apply_revert`.
             diff: Keep the current values for `Revert.replaced`.
-            dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`.
+            dry_run: Write nothing. Inspect the result, and pass it to `apply_revert`. Warnings are
+                then only stored in `Revert.warnings`, and not also issued as `UserWarning`.
             read_progress: A plain function that is called while an archive is read, with the
                 activity, the bytes done, and their total or None.
             timeout: The deadline for each request, in seconds.
@@ -176,7 +179,8 @@ class RevertMethods(KeyValue):
         A key that was changed after the preview is a conflict, and is never overwritten. If
         `plan.atomic` is true and `skip_conflicts` is false, a conflict prevents all writes.
         Otherwise the other keys are still written. After an error other than a conflict, it is safe
-        to call this method again, or to call `revert` with `plan.time`.
+        to call this method again, or to call `revert` with the same target. Replace an age such as
+        `"10m ago"` with `plan.time`.
 
         Args:
             plan: The result of `revert`.
@@ -189,6 +193,7 @@ class RevertMethods(KeyValue):
             RevertConflict: Keys were changed after the preview, and nothing was written.
             PartlyReverted: Keys were changed after the preview, and the others were written.
             UnknownOutcome: Some of the keys may have been written.
+            InvalidRequest: `plan` was made in another cluster or namespace.
 
         Example::
 
@@ -291,7 +296,7 @@ class RevertMethods(KeyValue):
     async def _remaining_ttls(
         self, rows: list[Row], timeout: Duration | None
     ) -> dict[bytes, float]:
-        """Return the TTLs, in seconds, of the `rows` whose deadline has not passed."""
+        """Return the TTLs, in seconds, of the `rows` that have at least the shortest TTL left."""
         table = await self._caller.table("revert", timeout)
         clocks: dict[int, TtlClock] = {}
         ttls: dict[bytes, float] = {}

@@ -1,4 +1,7 @@
-"""Add to a preview what only the history shows: the authors, and signs of a wrong target.
+"""Complete the result of `revert(dry_run=True)`, the *preview*, with authors and warnings.
+
+The warnings point out a pattern that matches no key, and signs that the user has chosen the wrong
+*target*, the revision or time to revert to.
 
 The work depends on the size of the revert, not on the number of changes since its target.
 """
@@ -108,7 +111,7 @@ class _Target:
     warnings: list[str] = field(default_factory=list)
 
     def _distance(self, change: HistoryEvent) -> int:
-        """Return a positive number if `change` is after the target, and 0 if it is at it."""
+        """Return the revision or the time of `change`, minus that of the target."""
         if self.revision:
             return change.item.mod_revision - self.revision
         return change.time_us - self.time_us
@@ -127,7 +130,7 @@ class _Target:
                 return
 
     async def check_bulk(self, keys: set[bytes]) -> None:
-        """Warn if the target splits a series of writes. `keys` are the keys to revert."""
+        """Warn if the target splits a `_series` of writes. `keys` are the keys to revert."""
         timeline = self.timeline
         end_us = self.time_us
         # Each series that the revert undoes right after the target may have started before it.
@@ -160,7 +163,10 @@ class _Target:
 
 @dataclass(slots=True)
 class _Burst:
-    """The writes of a series that precede the target without a pause, and the first of them."""
+    """The writes of a `_series` that precede the target without a pause.
+
+    `start_us` and `revision` are those of the earliest write that was found so far.
+    """
 
     start_us: int
     revision: int = 0
@@ -171,6 +177,7 @@ class _Burst:
         return self.start_us - time_us < BULK_GAP_US
 
     def warning(self, searched_us: int, by_revision: bool) -> str:
+        """Describe the burst after a search that went back to the time `searched_us`."""
         problem = "the target seems to be inside a bulk change"
         if self.reaches(searched_us):
             return f"{problem} or a steady load; see the history for its start"

@@ -25,7 +25,7 @@ Later = dict[bytes, tuple[int, int]]
 
 
 async def present(timeline: Timeline) -> AsyncIterator[Item]:
-    """Fix the current state, and return an iterator over its items."""
+    """Return an iterator over the current items. Later writes do not affect it."""
     floor = await timeline.now()
     if len(timeline.groups) == 1:
         return _items(timeline, floor, {})
@@ -78,7 +78,10 @@ async def past(timeline: Timeline, point: int | datetime) -> AsyncIterator[Item]
 
 
 def _started_us(change: HistoryEvent) -> int:
-    """Return when the transaction of `change` started, or 0 if that time is wrong."""
+    """Return when the transaction of `change` started in its group, or 0 if that time is wrong.
+
+    For a write outside a transaction, return the time of the write.
+    """
     started_us = change.author.started_us or change.time_us
     # A transaction that started after its own write was dated by a wrong clock.
     return 0 if started_us > change.time_us + CLOCK_SKEW_US_MAX else started_us
@@ -91,7 +94,8 @@ async def _completion(
 
     These transactions wrote between `floor` and `ceiling`, and have started by `latest_us`.
     """
-    # A unit is included as a whole. It is a transaction's id, or the position of another write.
+    # A *unit* is included as a whole. It is identified by a transaction's id or, for a write
+    # outside a transaction, by its *position*: the group and the revision.
     included: set[object] = set()
     # The unit, key and position of each write after the cut, newest first within each group.
     writes: list[tuple[object, bytes, tuple[int, int]]] = []

@@ -30,10 +30,11 @@ class SourceTarget(NamedTuple):
     point: int | datetime | None
     is_before: bool
     is_preview: bool
+    """Whether `revert` was called with `dry_run`."""
 
 
 def revision_hint(revision: int) -> str:
-    """Return the end of an error message about a `revision` in place of a time of an archive."""
+    """Return the end of the error message for a `revision` given where an archive needs a time."""
     remedy = "; 'kvorum history --from-backup' lists the times of the changes"
     return f", not a revision{unix_time_hint(revision) or remedy}"
 

@@ -1,4 +1,7 @@
-"""Validate the target of a revert, and convert between its revision and its time."""
+"""Validate the target of a revert, find its time, and list the changes around it.
+
+A *point* is a revision or a time. `_kv/timeline.py` defines dated and undated revisions.
+"""
 
 from collections.abc import AsyncIterator
 from dataclasses import replace
@@ -131,7 +134,7 @@ def lower_bound(result: TimeResult) -> int:
 
 
 async def _resolve(timeline: Timeline, group: int, time_us: int) -> TimeResult:
-    """Resolve `time_us` in `group`. Unlike `Timeline.resolve`, accept wrong clocks.
+    """Resolve `time_us` in `group`. Unlike `Timeline.resolve`, accept misdated revisions.
 
     A revert to a revision is the remedy for a wrong clock, so it must not fail because of one.
     """
