@@ -45,7 +45,12 @@ Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
 
 
 class Caller:
-    """Sends a client's requests and awaits the responses. `timeout` is the default."""
+    """The request path of one client. `timeout` applies to calls that have none of their own.
+
+    The `start_` methods queue a request, and the `finish` methods wait for responses. A queued
+    request is sent by the end of the event loop iteration, unless it has to wait for a connection,
+    a session or free capacity.
+    """
 
     name_prefix = b""
     """The namespace's prefix for the names of recipes, or empty."""
@@ -89,11 +94,12 @@ class Caller:
         )
 
     def seconds(self, timeout: Duration | None) -> float:
-        """Return the validated `timeout` in seconds, or the client's default for None."""
         return self.timeout if timeout is None else as_timeout(timeout)
 
     async def table(self, purpose: str, timeout: Duration | None) -> RoutingTable:
-        """Return the routing table, first connecting to a node if necessary."""
+        """Return the routing table, first connecting to a node if necessary. `purpose` names the
+        request in error messages.
+        """
         table = self.dispatcher.table
         if table is None:
             contact: Decoder[None] = Decoder(purpose, lambda result: None)
@@ -145,7 +151,7 @@ class Caller:
     def start_command(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
-        """Queue a command. It is sent by the end of this event loop iteration."""
+        """Queue a command whose retries need deduplication."""
         return self._start(route, batch, decoder, timeout, idempotent=False)
 
     def start_idempotent(
@@ -187,7 +193,6 @@ class Caller:
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
-        """Queue a query. It is sent by the end of this event loop iteration."""
         pump = self.connections.pump()
         timeout = self.seconds(timeout)
         future: asyncio.Future[T] = pump.loop.create_future()
@@ -271,7 +276,7 @@ class Caller:
         `UnknownOutcome` or else the first error.
 
         If a write succeeded, here or earlier (`has_written`), `Unavailable` and `DeadlineExceeded`
-        become `UnknownOutcome`. Their subclasses do not.
+        become `UnknownOutcome`, because they would claim that nothing was written.
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
@@ -302,7 +307,7 @@ class Caller:
         return results
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:
-        """Sleep for a random time that doubles with `conflicts`, but at most `seconds_max`."""
+        """Sleep for a random time whose bound doubles with each conflict, at most `seconds_max`."""
         longest = BACK_OFF_SECONDS * 2 ** min(conflicts - 1, BACK_OFF_DOUBLINGS_MAX)
         await asyncio.sleep(min(self.environment.randomness.random() * longest, seconds_max))
 

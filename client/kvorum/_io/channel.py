@@ -1,7 +1,7 @@
 """Frame streams and unary calls to individual nodes.
 
 This module handles only bytes; `kvorum_proto/wire/stream.py` defines the framing. A broken stream
-closes its connection, and only the dispatcher decides when to reconnect.
+closes its connection. The state machines in `_core` decide when to reconnect.
 """
 
 import asyncio
@@ -82,7 +82,7 @@ Transport: TypeAlias = Literal["frames", "grpc"]
 
 
 class Dialled(Protocol):
-    """An open connection that carries whole frames."""
+    """The result of a `Dial`: an open connection that carries whole frames."""
 
     async def read(self) -> bytes | None:
         """Return the next frame, or None at the end of the stream. Raise `StreamBroken` if the
@@ -183,7 +183,7 @@ class PinnedEndpoint(str):
 
 
 async def open_relay(dial: Dial, endpoint: str, member: str, method: str) -> Dialled:
-    """Open a stream to the address `member` through `endpoint`. Raise `StreamBroken`."""
+    """Open a stream to the address `member` through `endpoint`, or raise `StreamBroken`."""
     stream = await dial(endpoint, RELAY)
     async with contextlib.AsyncExitStack() as on_failure:
         on_failure.push_async_callback(stream.close)

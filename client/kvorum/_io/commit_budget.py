@@ -24,7 +24,8 @@ class CommitBudget:
             return self.deadline
         # Leave time for the whole commit: one that is cut off by the deadline ends in
         # `UnknownOutcome`, which is worse than reporting that the previous attempt was rejected.
-        # The measured time is tripled, because it may cover only the first of two rounds.
+        # A commit has two rounds, prepare and decide, and a rejected attempt may have ended after
+        # the first. Three times its duration therefore covers both rounds, with a margin.
         needed = max(3 * self._commit_seconds, COMMIT_SHARE_MIN * self._timeout)
         return self.deadline - min(needed, COMMIT_SHARE_MAX * self._timeout)
 

@@ -107,10 +107,7 @@ class Connections:
             pump.check_loop()
 
     def _leave_closed_loop(self) -> None:
-        """Discard the connections and watches if their event loop is closed.
-
-        The client can then be used on another event loop.
-        """
+        """Discard the connections and watches if their event loop is closed."""
         pump = self._pump or self._watch_pump
         if pump is None or not pump.loop.is_closed():
             return
@@ -183,7 +180,7 @@ class Connections:
                 await asyncio.wait(ending)
 
     async def _close_sessions(self, pump: Pump[ServerFrame]) -> None:
-        """Close the sessions if that is quick. A session that stays open expires later."""
+        """Close the sessions of the groups with an open connection, within `CLOSING_SECONDS`."""
         closings = []
         deadline = pump.loop.time() + CLOSING_SECONDS
         for route, session in self._dispatcher.open_sessions():
@@ -213,7 +210,6 @@ class Connections:
         self._pump = self._watch_pump = self._lookups = None
 
     def check_process(self) -> None:
-        """Raise `ClientClosed` if the client was inherited through a fork."""
         if self._process != current_process() and self._process:
             raise ClientClosed(INHERITED)
 

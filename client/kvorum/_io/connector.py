@@ -76,7 +76,7 @@ class Connector:
     async def _open_as_user(self, address: str, method: str) -> Dialled:
         if self._login is None:
             return await self._open(address, method)
-        # Hedged attempts to open a relay must not all wait for the same stalled login.
+        # Concurrent attempts to open a relay must not all wait for the same stalled login.
         token = await self._login.token(address, self._open, ATTEMPTS if method == RELAY else 1)
         stream = await self._open(address, method, token)
         return LoggedIn(stream, partial(self._login.discard_token, token))
@@ -112,8 +112,8 @@ class Connector:
             raise
 
     async def look_up(self, name: DnsName, resolve: LookUp) -> Answer:
-        """Resolve `name`, and record the host names that each address may present in its
-        certificate, which need not list the IP address.
+        """Resolve `name`, and record the host names to accept in the certificate of each resulting
+        address. The certificate then need not list the IP address.
         """
         answer = await resolve(name)
         # The configured name is always accepted. Its SRV labels, such as "_tcp", are removed.

@@ -1,9 +1,9 @@
 """The replaceable dependencies of a client: network streams, DNS, randomness and the lease clock.
 
 A simulator supplies its own versions, so that it can run the unmodified client library
-deterministically. The library must therefore get its connections, random numbers and time only from
-`Environment` or from the event loop. Administrative requests to one specific node, such as status
-and backup, are exempt from this rule.
+deterministically. Code that the simulator runs must therefore get its connections, random numbers
+and time only from `Environment` or from the event loop. Other code, such as logins and
+administrative requests to one node, is exempt from this rule.
 """
 
 import dataclasses
@@ -38,13 +38,12 @@ async def resolve_name(name: DnsName) -> Answer:
 
 
 def this_process() -> str:
-    """Return the host name and the process id."""
     return f"{socket.gethostname()}, process {os.getpid()}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The client's network, DNS, randomness and clock. The defaults use the real system."""
+    """The dependencies of one client. The defaults use the real system."""
 
     connect: Connect = Stream
     dial: Dial = dial
@@ -54,9 +53,9 @@ class Environment:
     """Unique ids come from this generator, so it must not repeat its numbers in forked processes.
     """
     clock: Callable[[], float] = boot_time
-    """The clock for leases, in seconds. Everything else uses the event loop's clock."""
+    """The clock for leases, in seconds. Deadlines and retries use the event loop's clock."""
     process: Callable[[], str] = this_process
-    """Returns the default owner of a lock. The result changes after a fork."""
+    """Returns the default label of a lock holder or leader. The result changes after a fork."""
     log: Log = LOGGER
     login: Login | None = None
     """The credentials that `connect` and `dial` use."""

@@ -2,8 +2,8 @@
 
 The client's event loop needs an operating-system thread. If it ran in a greenlet, all other
 greenlets of that thread would see it as their running loop, and it would stop renewing leases
-during a blocking C call. An application can apply the patches at any time, so nothing here caches
-whether it has.
+during a blocking C call. An application can monkey-patch the standard library at any time, so this
+module checks for the patches on each call.
 """
 
 import importlib
@@ -87,7 +87,7 @@ def clean_up_thread() -> None:
 
 
 class Inbox(Generic[T]):
-    """A reentrant queue between threads. Waiting for it lets other greenlets run."""
+    """A queue between threads that signal handlers may use. A wait lets other greenlets run."""
 
     __slots__ = ("_items", "_wakers")
 
@@ -111,8 +111,8 @@ class Inbox(Generic[T]):
             return None
 
     def _yield(self, library: Any, seconds: float) -> bool:
-        """Run other greenlets until there is an item. Return False in the hub, which cannot yield
-        but may run signal handlers and finalizers.
+        """Run other greenlets until there is an item or `seconds` have passed. Return False if the
+        caller is the hub, which cannot yield. Signal handlers and finalizers can run there.
         """
         if library.__name__ == "eventlet":
             if library.getcurrent() is library.hubs.get_hub().greenlet:

@@ -201,7 +201,6 @@ class Login:
         return None
 
     def _logins_in_flight(self) -> dict["asyncio.Task[str | None]", str]:
-        """Return the unfinished login tasks of the running event loop, with their addresses."""
         loop = asyncio.get_running_loop()
         self._logins = {
             task: address
@@ -213,7 +212,7 @@ class Login:
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
         """Log in at the node at `address`. There are three possible results:
 
-        - None: the node issued a token, which is now stored in this object.
+        - None: the node issued a token, and this object now has a valid one.
         - The user name, encoded by `claim_of`: the client has no password, or auth is disabled.
         - An empty string: the node's release is too old to support logins.
 
@@ -304,7 +303,7 @@ async def _call(address: str, dial: DialPlain, method: str, request: Message, ki
 
 
 class LoggedIn:
-    """Wraps a stream that was authenticated with a cached login token. If the node rejects the
+    """Wraps a stream that was opened with the result of `Login.token`. If the node rejects the
     token, the wrapper calls `discard_token`, so that the client logs in again when it reconnects.
     """
 
@@ -328,9 +327,8 @@ class LoggedIn:
     def _failure(self, broken: StreamBroken) -> StreamBroken:
         is_about_token = broken.status == UNAUTHENTICATED and not _is_about_password(broken)
         if is_about_token and self._discard_token():
-            # The node rejected the token, but a new login is possible. Drop the UNAUTHENTICATED
-            # status, which could fail the pending requests. Without it, the client just reconnects
-            # and logs in again.
+            # Drop the UNAUTHENTICATED status, which could fail the pending requests although a new
+            # login is possible.
             return StreamBroken(str(broken))
         return broken
 
@@ -342,8 +340,9 @@ def login_of(
     environment: Mapping[str, str],
     password_file: str | os.PathLike[str] | None = None,
 ) -> Login | None:
-    """Build the client's credentials from the arguments or, if those give none, from the
-    environment variables in `environment`. Return None if neither has credentials.
+    """Build the client's credentials from the arguments or, if those give none, from the variables
+    in `environment`. A `user` without a password also gets the password from `environment`. Return
+    None if there are no credentials.
 
     Raises InvalidRequest if they are incomplete, contradictory or unreadable.
     """

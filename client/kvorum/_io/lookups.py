@@ -1,8 +1,5 @@
 """Run a client's DNS lookups, with one asyncio task per name.
 
-The results update the client's list of node addresses. After a failed lookup, the previous
-addresses remain in use. The callback `on_answer` is called after every lookup, even a failed one.
-
 The module `_core.resolution` decides when each name is looked up and how the results are used.
 """
 
@@ -15,7 +12,7 @@ from kvorum_proto.net.endpoints import Answer, DnsName
 
 
 class Lookups:
-    """Runs the DNS lookups of one client as tasks on the running event loop."""
+    """Reports each result to `directory`, and then calls `on_answer`, even after a failure."""
 
     def __init__(
         self, directory: Directory, look_up: LookUp, on_answer: Callable[[], None]

@@ -26,7 +26,7 @@ WAKES_MAX = 4096
 IDLE_POLL_SECONDS = 1.0
 
 _running: set[asyncio.AbstractEventLoop] = set()
-"""Keeps a forked child from finalizing its parent's tasks and connections."""
+"""References to the loops, so that a forked child never finalizes their tasks and connections."""
 
 
 def _selector() -> selectors.BaseSelector:
@@ -45,7 +45,7 @@ def _selector() -> selectors.BaseSelector:
 
 
 class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `add_reader`
-    """An event loop that works even if `time.monotonic` is frozen or threads are patched."""
+    """An event loop that works even if a test freezes time, or gevent patches threads."""
 
     def time(self) -> float:
         return boot_time()
@@ -159,7 +159,7 @@ class LoopRunner:
             return
         with ExitStack() as stack:
             try:
-                # Use plain sockets, because a patched one would belong to the hub of one thread.
+                # Use plain sockets, because gevent ties a patched socket to one thread.
                 waker, woken = (_socket.socket(fileno=end.detach()) for end in socket.socketpair())
                 for end in (waker, woken):
                     stack.callback(end.close)

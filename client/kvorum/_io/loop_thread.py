@@ -33,15 +33,15 @@ from kvorum._io.process import INHERITED, UWSGI_WARNING, current_process, is_uns
 T = TypeVar("T")
 
 WAIT_SECONDS = 0.5
-"""How often a waiting thread wakes up to run signal handlers. A signal does not interrupt a wait on
-Windows, nor anywhere if it arrives just before the wait.
+"""How often a waiting thread wakes up to run signal handlers. On Windows, a signal never interrupts
+a wait. On other systems, it does not if it arrives just before the wait.
 """
 
 Work = Callable[[], Coroutine[Any, Any, T]]
 
 
 class LoopCall(Generic[T]):
-    """One call of the blocking client. `work` and all modifying methods run in the loop's thread.
+    """One call of the blocking client. `work`, `begin` and `abandon` run in the loop's thread.
 
     If the caller is interrupted before it gets the result, `undo` releases what `work` acquired,
     unless `work` returned False.
@@ -223,9 +223,9 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
 class LoopThread:
     """The event loop of a blocking client in one process, shared by any number of threads.
 
-    The first call starts the loop, except on Python 3.12, where the constructor does. Every
-    blocking object refers to its `LoopThread`. After the last of them is dropped, `close` runs in
-    the loop as soon as `is_holding` returns False, which means that the client renews no lease.
+    The loop starts with the first call at the latest. Every blocking object refers to its
+    `LoopThread`. After the last of them is dropped, `close` runs in the loop as soon as no call is
+    running and `is_holding` returns False, which means that the client renews no lease.
     """
 
     def __init__(
@@ -309,9 +309,7 @@ class LoopThread:
             raise
 
     def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
-        """Return a handle to start, wait for or abandon `work`. `undo` runs if `work` succeeds but
-        the handle is abandoned.
-        """
+        """Create a call without starting it."""
         return LoopCall(self._runner, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:

@@ -27,7 +27,7 @@ def _wiped_on_fork() -> memoryview | None:
 
 
 _generation = 0
-"""An offset above all process ids, which grows with each fork that runs Python's hooks."""
+"""Added to the process id. Each fork that runs Python's hooks raises it by more than any id."""
 _cached = _wiped_on_fork()
 """A cell with the result of `current_process`, or 0. Every read of a `View` calls that function,
 and a system call would cost more than the read itself.
@@ -44,7 +44,7 @@ def current_process() -> int:
 
 
 def is_unsafe_uwsgi_master() -> bool:
-    """Return whether uWSGI will fork this process without regard to its threads."""
+    """Return whether this is a uWSGI master that forks its workers without Python's fork hooks."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "worker_id"):
         return False

@@ -8,9 +8,8 @@ created it.
 Code that changes the state of a core must call `Pump.flush_soon`. All pending messages are then
 sent at the end of the event loop iteration, so that concurrent requests share a frame.
 
-Each open stream to a node has a reader task and a writer task. Some transports can deliver frames
-through a callback and send frames without awaiting. With such a transport, the two tasks are
-normally idle.
+A core represents its stream to a node as a `Link`. Each open stream has a reader task and a writer
+task, which are normally idle if the connection is a `DirectStream`.
 """
 
 import asyncio
@@ -54,7 +53,7 @@ The leader can then process these requests while the application creates more. O
 and the client would each be idle half of the time.
 """
 SHUTDOWN_SECONDS = 0.1
-"""How long a pump opens no connection after the application has cancelled one of its tasks."""
+"""How long a pump opens no connection after `Pump._wind_down`, which gives the reason."""
 CLOSING_SECONDS = 0.5
 """How long a client that is ending waits for its last requests, such as revocations."""
 STALL_SECONDS = 0.25
@@ -108,7 +107,7 @@ class Core(Protocol[Frame_contra]):
 
 
 class FrameQueue:
-    """The unsent frames of one link. While they are too large, the link is `congested`."""
+    """The unsent frames of one link. Above `OUTBOX_BYTES_MAX`, the link is `congested`."""
 
     __slots__ = ("_connection", "_frames", "_link", "_size", "_wanted")
 
@@ -135,7 +134,6 @@ class FrameQueue:
             self._wanted.set_result(None)
 
     async def get(self) -> bytes:
-        """Remove and return the oldest frame, waiting for one if necessary."""
         while not self._frames:
             self._wanted = asyncio.get_running_loop().create_future()
             await self._wanted
@@ -152,11 +150,10 @@ class FrameQueue:
 
 
 class Pump(Generic[Frame]):
-    """Performs the I/O for `core`, a protocol state machine that does none itself.
+    """Drives one core.
 
-    It opens streams to nodes with `connect`, passes received frames to `core`, writes the frames
-    that `core` returns, and runs the timers of `core`. `frame` is the message type that nodes send.
-    `background_calls` is the changing set of requests that no task awaits.
+    `method` names the kind of stream to open, such as "KV/Watch", and `frame` is the message type
+    that nodes send on it. `background_calls` is the changing set of requests that no task awaits.
     """
 
     def __init__(
@@ -186,8 +183,8 @@ class Pump(Generic[Frame]):
         self._flush_due_at = 0.0
         self._ran_at = 0.0
         self._pauses = 0
-        """The number of cancelled streams in `_wind_down` or its pause. While it is not 0, no
-        connection is opened.
+        """The number of streams that are in `_wind_down` or wait for `_resume`. While it is not 0,
+        no connection is opened.
         """
         self._is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
@@ -196,9 +193,7 @@ class Pump(Generic[Frame]):
     # --- Client interface ---
 
     def flush_soon(self) -> None:
-        """Schedule the sending of pending frames for the end of this event loop iteration. Raise
-        `WrongLoop` if called from an event loop other than the client's.
-        """
+        """Schedule `_flush` for the end of this event loop iteration, or raise `WrongLoop`."""
         self.check_loop()
         if not self._flush_due:
             self._flush_due = True
@@ -206,10 +201,8 @@ class Pump(Generic[Frame]):
             self.loop.call_soon(self._flush, context=self._context)
 
     def give_head_start(self) -> None:
-        """Send the queued requests now, instead of at the end of this event loop iteration.
-
-        The nodes can then process them while the application creates more requests. Further calls
-        in the same iteration do nothing, so that later requests are still sent in large batches.
+        """Send the queued requests now (see `HEAD_START_CALLS`). Further calls in the same event
+        loop iteration do nothing, so that later requests are still sent in large batches.
         """
         if not (self._has_head_start or self._is_stopped):
             self._has_head_start = True
@@ -272,10 +265,10 @@ class Pump(Generic[Frame]):
 
     def _set_timer(self) -> None:
         wake = self._core.wake_at()
-        # A timer that fires too early is harmless. Keeping it lets consecutive calls share it.
         if wake is None:
             return
         if self._timer is not None:
+            # A timer that fires too early is harmless, so consecutive calls can share one.
             if self._timer_at <= wake:
                 return
             self._timer.cancel()

@@ -28,7 +28,9 @@ from kvorum_proto.wire.stream import TLS_SECONDS_MAX, StreamBroken, accepts_conn
 HEAD_START_SECONDS = 0.15
 """How long the direct connection, and then the probes of other members, may delay a relay."""
 ATTEMPTS = 3
-"""The attempts to open a relay, because a load balancer may choose a dead node for some of them."""
+"""How often to try each endpoint for a relay, and the limit on concurrent attempts. One attempt is
+not enough, because the endpoint may be a load balancer that chooses a dead node.
+"""
 HEDGE_SECONDS_MIN = 0.5
 """The shortest wait for an attempt to open a relay before another one starts concurrently. The
 first attempt may have reached a stalled node.
@@ -38,7 +40,9 @@ RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.25, 30.0
 RELAYING_RETRY_SECONDS_MAX = 1.0
 """The longest delay after a failed relay for a client that depends on relays."""
 LOST_ROUTE_SECONDS = 10.0
-"""How long an address must fail before it no longer counts as reachable. Failovers are shorter."""
+"""How long a reachable address must fail before a client with a tunnel forgets which addresses are
+reachable. Failovers are shorter.
+"""
 FAILOVER_SECONDS = 1.5
 """With the default election timeout, followers name a dead leader for less than this time."""
 
@@ -75,7 +79,7 @@ class Relays:
         self._dialled_at.pop(address, None)
 
     async def open(self, dial: Dial, address: str, method: str) -> Dialled:
-        """Open a stream to `address`. `dial` connects directly. Raise `StreamBroken`."""
+        """Open a stream to `address`, or raise `StreamBroken`. `dial` connects directly."""
         self._dialled_at.setdefault(address, _now())
         if method not in RELAYED_METHODS or not self._may_need_relay(address, method):
             return await self._open_direct(dial, address, method)
@@ -159,7 +163,7 @@ class Relays:
                     return await self._try_endpoints(dial, address, method)
             return None
         # While another relay is being opened, open none to a node that was not named as a leader. A
-        # slow relay would otherwise make the leader search open one to every follower.
+        # client that searches for the leader would otherwise open a relay to every follower.
         is_guess = not self.dispatcher.directory.was_named_leader(address)
         is_busy = any(_now() - since < FAILOVER_SECONDS for since in self._opening_since)
         if method == "KV/Session" and is_guess and is_busy:
@@ -222,7 +226,7 @@ class Relays:
     async def _try_endpoints(self, dial: Dial, address: str, method: str) -> Dialled:
         directory = self.dispatcher.directory
         failure = StreamBroken("no endpoint can relay to it")
-        if 0 < directory.level < RELAY_LEVEL:
+        if 0 < directory.level < RELAY_LEVEL:  # 0 means that the feature level is not known yet
             raise failure
         if self._is_outside(address):
             endpoints = [other for other in directory.endpoints() if other != address]

@@ -62,8 +62,7 @@ def traced(prefix: str, caller: str, /, **names: str | None) -> Callable[[C], C]
 
     Args:
         prefix: The text that precedes the method's name in the span's operation name.
-        caller: The dotted path of the attribute that sends an instance's requests, such as
-            "_client.caller". That attribute supplies the cluster details for the spans.
+        caller: The dotted path from an instance to its `Caller`, such as "_client.caller".
         **names: Overrides for single methods. For example, `_finish="queue.acknowledge"` traces
             `_finish` under that name, and `close=None` leaves `close` untraced. A method that is
             traced this way must be a coroutine method or return a `Paged` iterator.
