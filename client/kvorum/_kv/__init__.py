@@ -1,1 +1,1 @@
-"""The client's support for keys, watches and leases. Locks, queues and transactions build on it."""
+"""Keys, txns, watches, leases and fenced writes. Recipes and transactions build on them."""

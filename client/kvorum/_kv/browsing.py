@@ -42,7 +42,7 @@ class BrowsingMethods(KeyValue):
 
         Keys that contain `delimiter` after `prefix` are combined into one entry for their common
         prefix. The listing skips over such keys, so a large subtree costs about one request per
-        partition. Like `scan`, it sees a snapshot of each partition.
+        partition. Like `scan`, the listing sees a snapshot of each partition.
 
         Args:
             prefix: List the keys with this prefix, which usually ends with `delimiter`.
@@ -146,7 +146,8 @@ class _Listing:
             next_key = prefix_end(common)
             if next_key in (TO_THE_END, query.range.range_end):
                 next_key = b""
-        # Large pages suit a level of plain keys, but are wasted on large subtrees.
+        # Large pages suit a level of plain keys, but are wasted on large subtrees. `repeats` counts
+        # the discarded keys of the page's last subtree.
         is_wasted = repeats > len(page.items) // 2
         self._page_sizes[group] = PAGE_ITEMS_MIN if is_wasted else min(4 * size, PAGE_ITEMS_MAX)
         return replace(page, items=tuple(items), next_key=next_key)

@@ -13,8 +13,8 @@ PAUSE_SECONDS = 0.1
 class CircuitBreaker:
     """Treats a partition as unavailable from `trip` until it responds to a background probe.
 
-    The probes use keys under `prefix`, which must not have a hash tag, and store nothing. They end
-    when `client` is closed.
+    The probes use keys under `prefix`. It must not contain a tag, because every partition needs
+    such a key. The probes end when `client` is closed.
     """
 
     def __init__(self, client: KeyValue, prefix: bytes) -> None:

@@ -87,7 +87,8 @@ class Fence:
     def _read(self) -> RangeRead:
         """Return the read with which a transaction validates that the fence is still held."""
         # The next consumer of a job reuses its key, so any write after the token means a loss. A
-        # lock's key is never reused, but `proclaim` rewrites it, so only its existence counts.
+        # lock's key is never reused, but `Leadership.proclaim` rewrites it, so only its existence
+        # counts (`count=1`).
         revision = self._token if self._is_job else INT64_MAX
         return RangeRead(key=self._key, range_end=self._key + b"\x00", revision=revision, count=1)
 
@@ -115,7 +116,7 @@ Holding: TypeAlias = Held | Fence | Iterable[Held | Fence] | None
 
 
 def own_fence(caller: Caller, key: bytes, token: int, lose: Callable[[], None]) -> Fence:
-    """Return the fence of a hold of `caller`. `lose` runs if a write finds that it has ended."""
+    """Return the fence of a hold of `caller`. `lose` runs if a write finds the hold lost."""
     fence = Fence(caller.dispatcher.cluster_id, key, token)
     fence._caller = caller
     fence._lose = lose
@@ -123,7 +124,9 @@ def own_fence(caller: Caller, key: bytes, token: int, lose: Callable[[], None]) 
 
 
 def fences_of(holding: Holding) -> tuple[Fence, ...]:
-    """Return the current acquisitions of `holding`. Call this before the first `await`."""
+    """Return the current acquisitions of `holding`. Call this before the first `await`, during
+    which a lock could be released and acquired again.
+    """
     if holding is None:
         return ()
     given: object = holding

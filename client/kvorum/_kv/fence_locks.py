@@ -1,7 +1,9 @@
 """Read-lock the keys of fences, so that they can protect writes to another partition.
 
-Writes that start in the same iteration of the event loop share one transaction. Its task starts in
-the next iteration, with the latest of their deadlines.
+Writes to one partition with the same fences share one transaction if they start in the same
+iteration of the event loop, because a node's work grows with the square of the number of locks on
+one key. The transaction's task starts in the next iteration, with the latest of their deadlines.
+Below feature level 7, a transaction also commits its write, and is not shared.
 """
 
 import asyncio
@@ -27,7 +29,9 @@ _unsent: dict[Hashable, "FenceLocks"] = {}
 
 
 class FenceLocks:
-    """A transaction that read-locks `fences`, which are given by group, for writes to `primary`."""
+    """A transaction that read-locks `fences`, which are given by group, for writes to the group
+    `primary`. `name` is its key in `_unsent`.
+    """
 
     def __init__(
         self, caller: Caller, primary: int, fences: Mapping[int, Sequence[Fence]], name: Hashable
@@ -98,12 +102,9 @@ def fence_locks(
 ) -> Iterator[FenceLocks]:
     """Lock `fences` for the block. Unless `is_read_only`, the caller must commit the transaction in
     the block.
-
-    Blocks that start together share a read-only transaction, because a node's work grows with the
-    square of the number of locks on one key.
     """
     holds = frozenset((fence._key, fence._token) for group in fences.values() for fence in group)
-    # A transaction that commits a write cannot be shared, so it gets a unique name.
+    # A unique name prevents sharing.
     name = (asyncio.get_running_loop(), caller, primary, holds) if is_read_only else object()
     locks = _unsent.get(name)
     if locks is None:

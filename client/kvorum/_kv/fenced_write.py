@@ -1,12 +1,13 @@
 """Send a put, delete, increment or txn that applies only while its fences are held.
 
-A fence in the command's partition becomes a compare around the command. The key of any other fence
-is read-locked by a transaction whose primary is the command's partition. The command applies only
-while that transaction is pending (`Submission.within`), and the client then ends the transaction.
+The command is wrapped in a txn, which has a compare for each fence in the command's partition. The
+key of any other fence is read-locked by a transaction whose primary is the command's partition. The
+command applies only while that transaction is pending (`Submission.within`), and the client then
+ends the transaction. Below feature level 7, `_FencedWrite._commit` is used instead.
 
 The client normally sends the transaction's decision directly after the command, without waiting for
-the response. The two then share a log entry, and the key is unlocked before the holder can release
-its lock. This is safe in any order: a command that is overtaken applies nothing, and is retried.
+the response. The two then share a log entry, and the fence's key is unlocked before the holder can
+release its lock. If the decision overtakes the command, the command applies nothing and is retried.
 """
 
 import asyncio
@@ -37,8 +38,8 @@ from kvorum_proto.levels import FENCED_COMMANDS_LEVEL
 T = TypeVar("T")
 
 EARLY_END_WRITES_MAX = 64
-"""The most writes whose shared transaction ends before their responses. A busy node may reject part
-of a larger burst, and each rejected write would then need a new transaction.
+"""If more writes than this share a transaction, its decision waits for responses. A busy node may
+reject part of a large burst, and each rejected write would otherwise need a new transaction.
 """
 
 _GET: Decoder[wire.GetResult] = Decoder("get", lambda result: result.get)

@@ -22,7 +22,7 @@ from kvorum._io.loop_thread import is_for_thread
 
 class Loss(asyncio.Event):
     """An event that is set when a lock or lease is lost. The thread-safe `is_set` reports an expiry
-    even before the timer has fired, for example while the event loop is blocked.
+    even before `LeaseKeeper` has noticed it, for example while the event loop is blocked.
 
     Unlike its base class, it works in successive event loops. `resume` restarts the renewals that
     detect a loss, in case `wait` is the first use of the client in a new loop.
@@ -57,8 +57,10 @@ class Loss(asyncio.Event):
 
 
 class LossGuard:
-    """Makes an `async with` block raise `error` if its lock or lease is lost, and with `cancel`
-    also cancels its task. Blocks may nest.
+    """Guards the `async with` blocks of one lock or lease, which may nest.
+
+    `error` is the class to raise, and `name` starts its message, as in "the lease". `cancel` is the
+    option `cancel_on_loss`. For `resume`, see `Loss`.
     """
 
     def __init__(
@@ -99,7 +101,6 @@ class LossGuard:
         return lose
 
     def enter(self) -> None:
-        """Record that the current task has entered a block."""
         self._depth += 1
         if self._cancel and self._depth == 1:
             self._task = asyncio.current_task()

@@ -12,15 +12,16 @@ class Completion:
     """The transactions that finish one delivery of a job."""
 
     keys: tuple[bytes, ...]
-    """The keys to delete, in order."""
+    """The job's keys, which a transaction deletes in this order."""
     transactions: int = 0
     """How many have committed or may commit. Unless this is 0, the exit of the job's `with` block
     does not delete the job.
     """
     is_committed: bool = False
     failure: BaseException | None = None
-    """The error of the latest transaction, unless catching it counts as handling the job. If it is
-    set, the exit of the job's `with` block returns the job to the queue.
+    """The error of the latest transaction, if the job must run again even though the application
+    catches that error (see `_needs_redelivery` in `_transactions.transactions`). The exit of the
+    job's `with` block then returns the job to the queue.
     """
 
 

@@ -1,8 +1,8 @@
 """Leases that the client renews automatically.
 
-Each group keeps its own leases. A `Lease` therefore has a copy, called a part, in every group that
-stores one of its keys. All parts have the same id. A part is created when the lease is first used
-in its group.
+Each group keeps its own leases. A `Lease` therefore has a part with the same id in every group that
+stores one of its keys. A part is granted when the lease is first used in its group, or on entry if
+the cluster has only one partition.
 
 To the application, the parts behave like one lease. If one part is lost, the client revokes the
 others and reports the whole lease as lost.
@@ -49,7 +49,7 @@ class Lease:
         self._granting = LoopLock()
         self._parts: dict[int, KeptAliveLease] = {}
         self._unconfirmed: set[int] = set()
-        """Groups that may have granted the lease, but whose response was lost."""
+        """Groups that may have granted the lease, but whose response is pending or was lost."""
         self._is_open = False
         self._id = 0
 
@@ -109,9 +109,9 @@ class Lease:
     async def revoke(self) -> None:
         """Revoke the lease now and delete its keys. Idempotent.
 
-        A key that a transaction or a backup has locked is deleted later. This method waits for such
-        keys to be deleted. After the client's `timeout`, it returns without an error, and the
-        cluster deletes the remaining keys in the background.
+        Some deletions are delayed if the lease has thousands of keys, or if a transaction or a
+        backup has locked a key. This method waits for them. After the client's `timeout`, it
+        returns without an error, and the cluster deletes the remaining keys in the background.
 
         Example::
 

@@ -265,7 +265,6 @@ def _new_id(caller: Caller) -> int:
 
 
 def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
-    """Combine the partitions' reports of one lease. Return None if there are none."""
     if not parts:
         return None
     return replace(
@@ -286,7 +285,6 @@ class _Broadcast:
         self._deadline = asyncio.get_running_loop().time() + self._timeout
 
     def remaining(self) -> float:
-        """Return the seconds until the deadline."""
         return self._deadline - asyncio.get_running_loop().time()
 
     async def send(
@@ -317,8 +315,8 @@ class _Broadcast:
         return results, errors
 
     async def renew_if_late(self, grant: Submission, groups: Collection[int]) -> None:
-        """Restart the TTL if `grant` took a third of it or more, as can happen behind a large
-        delete.
+        """Renew the lease if `grant` took a third of the TTL or more, for example because it waited
+        for a large delete. The application could otherwise renew too late.
         """
         seconds = self.remaining()
         ttl = grant.lease_grant.ttl_ms / 1000

@@ -32,7 +32,7 @@ JSON, and JavaScript and jq round larger integers.
 """
 MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
 """The lowest id of a lease that the client renews automatically. Such a lease exists only in the
-partitions that use it, so `keep_alive` does not fail if other partitions lack it.
+partitions that use it, so `AsyncClient.keep_alive` does not fail if other partitions lack it.
 """
 
 
@@ -47,7 +47,7 @@ async def wait_for_key_deletion(
     query = Query()
     query.lease.lease = lease
     query.lease.limit = 1
-    pause = DELETION_POLL_SECONDS / 16
+    pause = DELETION_POLL_SECONDS / 16  # the first polls are quick, in case the delay is short
     for group in groups:
         while (remaining := deadline - loop.time()) > 0:
             try:
@@ -76,7 +76,7 @@ class LeaseKeeper:
         caller.connections.on_new_loop = self._on_new_loop
 
     def is_renewing(self) -> bool:
-        """Return whether the client holds any lease. Thread-safe."""
+        """Return whether any lease is being renewed. Thread-safe."""
         return bool(self._renewals)
 
     def new_id(self) -> int:
@@ -90,8 +90,8 @@ class LeaseKeeper:
         return self.caller.environment.clock()
 
     async def renew_if_late(self, group: int, lease: int, *, ttl: float, since: float) -> float:
-        """Renew `lease` if its grant, sent at `since`, took half of `ttl` or more, as can happen
-        behind a large delete. Return the time from which `ttl` counts.
+        """Renew `lease` if its grant, sent at `since`, took half of `ttl` or more, for example
+        because it waited for a large delete. Return the time from which `ttl` counts.
         """
         caller = self.caller
         now = self.now()
@@ -253,7 +253,7 @@ class LeaseKeeper:
         self._set_timer()
 
     def _renew(self, group: int, due: list[KeptAliveLease], now: float) -> None:
-        """Renew `due` in one urgent request, which even an overloaded node accepts."""
+        """Renew `due` in one urgent request, for which an overloaded node reserves capacity."""
         batch = CommandBatch()
         batch.submissions.add().lease_keep_alive.leases.extend(
             kept_lease.lease for kept_lease in due

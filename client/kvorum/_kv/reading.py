@@ -169,8 +169,8 @@ class ReadMethods(ClientBase):
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
             match: Return only the keys that match this pattern, as in `fnmatch`: `*` matches any
-                text, including slashes. The client filters the keys, and reads all that start with
-                the text before the first wildcard.
+                text, including slashes. The client reads all keys that start with the text before
+                the first wildcard, and filters them itself.
             limit: The maximum number of items; 0 means no limit.
             reverse: Iterate in descending key order.
             keys_only: Omit the values.
@@ -238,16 +238,16 @@ class ReadMethods(ClientBase):
     ) -> int:
         """Count the keys in a range. Without arguments, count all keys.
 
-        Each partition counts at its own revision. Counting takes time for each key, and is
-        interleaved with other work. Once a node has counted all keys of a partition, it keeps that
-        total up to date and does not need to count them again.
+        Each partition counts at its own revision. The duration grows with the number of keys, but
+        the node serves other requests meanwhile. Once a node has counted all keys of a partition,
+        it keeps that total up to date and does not need to count them again.
 
         Args:
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
-            max_staleness: Accept a result that is up to this many seconds old, from any replica.
-                The special value 0 means no age limit. By default the read is linearizable.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -278,10 +278,12 @@ class ReadMethods(ClientBase):
     async def restore_point(
         self, *, prefix: Bytes = b"", timeout: Duration | None = None
     ) -> int | datetime:
-        """Return the present as a target for `revert`, regardless of this machine's clock.
+        """Return a value for `revert(to=...)` that stands for the current state of the keys.
+
+        The value comes from the cluster, so it does not depend on this machine's clock.
 
         Args:
-            prefix: The keys that may be reverted.
+            prefix: The prefix of the keys that may be reverted.
             timeout: The deadline in seconds.
 
         Returns:
@@ -311,16 +313,17 @@ class ReadMethods(ClientBase):
     ) -> Watch:
         """Watch a key or a range for changes. Without arguments, watch all keys.
 
-        The watch delivers each change once, in order. It starts when you enter `async with` or
-        first read from it. By default it skips the writes that were acknowledged before then.
+        The watch delivers each change once, in order within each partition. It starts when you
+        enter `async with` or first read from it. By default it skips the writes that were
+        acknowledged before then.
 
         Args:
             key: A single key to watch, instead of a range.
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
-            from_revision: The revision to start at. To resume an earlier watch, pass its saved
-                position, the `Watch.places` property.
+            from_revision: The first revision to deliver, in every partition of the range. To resume
+                an earlier watch, pass its `Watch.places`, which has a revision for each partition.
             previous: Include the previous item in each event, unless it is compacted.
             only: Deliver only `"put"` or only `"delete"` events.
             timeout: The deadline for starting the watch, in seconds. It does not limit the wait for

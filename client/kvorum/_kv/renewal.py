@@ -23,7 +23,8 @@ RETRY_SHARE = 0.02
 class KeptAliveLease:
     """The renewal state of one lease in one group. Times are in seconds.
 
-    `ended` is called once, with the reason, if the lease is lost while the client is renewing it.
+    `since` is when the grant was sent. `ended` is called once, with the reason, if the lease is
+    lost while the client is renewing it.
     """
 
     __slots__ = (
@@ -68,7 +69,7 @@ class KeptAliveLease:
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
     def overdue(self, now: float) -> str | None:
-        """Return the reason for the loss if the lease is still kept but its TTL has passed."""
+        """Return the reason for the loss if the TTL has passed while `is_kept` is true."""
         is_valid = now < self.expires_at and not self.is_overdue
         if not self.is_kept or is_valid:
             return None
@@ -162,7 +163,6 @@ class Renewals:
             kept_lease.ended(reason)
 
     def _plan(self) -> None:
-        """Recompute `wake_at`."""
         times = (
             kept_lease.expires_at
             if kept_lease.is_renewing

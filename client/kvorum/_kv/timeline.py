@@ -1,7 +1,8 @@
 """Find the revisions at a wall-clock time, and list past changes.
 
 From feature level 6 on, a leader dates each revision with its own clock. Earlier revisions are
-undated. A revision is misdated if its time contradicts the times of the others.
+undated. A revision is misdated if its time contradicts the times of the others. A point is either a
+revision or a time.
 """
 
 import asyncio
@@ -66,7 +67,7 @@ def key_or_prefix(key: Bytes | None, prefix: Bytes | None) -> tuple[bytes, bytes
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
-    """The past of one key or range, which is stored in `groups`."""
+    """The history of a range in `groups`, or of the single `key` if `range_end` is empty."""
 
     caller: Caller
     key: bytes
@@ -141,7 +142,8 @@ class Timeline:
     async def readable_point(self, point: datetime) -> datetime:
         """Return a time that `at` accepts for the state at `point`, a result of `restore_point`.
 
-        The history of a new or restored cluster starts only just before its first write.
+        In a new or restored cluster, `at` accepts no time earlier than the instant before the first
+        dated write. An earlier `point` has the same state, so it is moved to that instant.
         """
         results = (await self.query_time(to_microseconds(point))).values()
         start_us = _last_undated_us(results)
@@ -170,7 +172,9 @@ class Timeline:
             )
 
     async def resolve(self, time_us: int) -> dict[int, TimeResult]:
-        """Query each group for `time_us`. Fail if a misdated write makes the range uncertain."""
+        """Query each group for `time_us`. Fail if that time is in the future, or if a misdated
+        revision makes the state of the range uncertain.
+        """
         results = await self.query_time(time_us)
         now_us = max(result.now_us for result in results.values())
         if time_us > now_us + CLOCK_SKEW_US_MAX:
@@ -234,9 +238,10 @@ class Timeline:
     ) -> AsyncIterator[HistoryEvent]:
         """Yield the retained changes in `group`, newest first.
 
-        With the revision `after`, yield all later changes or raise `Compacted`, unless
-        `allow_compacted`. The revision `until` is an inclusive upper bound, unless it is 0. With
-        `transactions_only`, a node may omit the transactions that started after `started_until_us`.
+        The revision `after` is an exclusive lower bound, and `until` an inclusive upper bound; 0
+        means no bound. If `after` is compacted, raise `Compacted` unless `allow_compacted` is set.
+        With `transactions_only`, a node may omit the transactions that started after
+        `started_until_us`.
         """
         query = Query()
         count = 0

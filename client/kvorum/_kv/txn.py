@@ -55,8 +55,8 @@ class TxnMethods(ClientBase):
         applied.
 
         The results share a limit, by default 1 MiB and 1000 items. A `Scan` that reaches it sets
-        `more`. A `Get` that exceeds it raises `LimitExceeded`. Older clusters (below feature level
-        5) do not reject such a `Get`, so the client fetches the missing value in an extra request.
+        `ScanResult.more`. A `Get` that exceeds it raises `LimitExceeded`. Clusters below feature
+        level 5 do not reject such a `Get`, so the client fetches the value in an extra request.
 
         Args:
             when: The conditions; see `value`, `version`, `create_revision` and `mod_revision`.

@@ -31,7 +31,7 @@ _RANGE: Decoder[wire.RangeResult] = Decoder("range", lambda result: result.range
 
 
 class _Write(NamedTuple):
-    """A key or range that a txn modified. `position` counts the executed operations."""
+    """A key or range that a txn modified. `position` is the index in `_executed`'s result."""
 
     position: int
     key: bytes

@@ -2,7 +2,7 @@
 
 The client, not the serving node, chooses the start revision of a watch. Any node can therefore
 resume the watch after a failure. If the application gives no start revision, the client reads the
-current revision with a linearizable query.
+current revision. That read is linearizable, except for a view with `max_staleness`.
 
 The module `_core.watch_registry` assigns watches to nodes and buffers their events. A watch closes
 itself when it is garbage collected, in any thread.
@@ -55,7 +55,7 @@ CHECKS = 2
 watch moves to another node. One check is not enough, because a healthy follower lags briefly.
 """
 CHECK_SECONDS = 0.1
-"""How long a check waits for a progress notification, and the pause after a failed check."""
+"""How long a check waits for a progress notification, and the pause after it finds a lag."""
 
 
 class Watch:
@@ -383,9 +383,9 @@ class Watch:
         """The position of this watch: the revision at which to resume, by partition number.
 
         Pass it as `from_revision` to a new watch; it survives a round trip through JSON. The new
-        watch misses nothing. It repeats the event that was just delivered, because the application
-        may still be processing it. It may also repeat other events of that revision, because a txn
-        can produce several events with the same revision.
+        watch misses nothing. Until the application requests the next event, the position still
+        includes the last delivered one, which may not be processed yet. The new watch may also
+        repeat other events of that revision, because a txn can produce several.
         """
         if self._reader is None:
             return {} if isinstance(self._from_revision, int) else _as_places(self._from_revision)
@@ -413,8 +413,9 @@ class Watch:
 
     @property
     def stale_for(self) -> float:
-        """The seconds since this watch last received a message from a node that serves it. Nodes
-        respond even when no key changes, so this is normally a few seconds at most.
+        """The seconds since this watch last received a message from the node that serves it, or
+        the longest such time of its partitions. Nodes respond even when no key changes, so this is
+        normally a few seconds at most.
 
         It grows while the client searches for a node to serve the watch. Events are then delayed,
         but not lost.

@@ -78,8 +78,8 @@ class WriteMethods(ClientBase):
             lease: A `Lease` or a lease id. The key is deleted when the lease expires or is revoked.
             ttl: Delete the key after this many seconds. Cannot be combined with `lease`.
             previous: Include the replaced item in the result.
-            holding: A lock, permit, leadership, job or `Fence`, or a list of them. The cluster
-                applies the write only while all are held.
+            holding: A lock, a semaphore's permit, a leadership, a queue's job or a `Fence`, or a
+                list of them. The cluster applies the write only while all are held.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -240,7 +240,7 @@ class WriteMethods(ClientBase):
         # The id links the steps in the history, so that an undo selects exactly this delete.
         has_id = not atomic and self._caller.dispatcher.directory.level >= RANGE_DELETE_IDS_LEVEL
         delete_id = self._caller.environment.randomness.getrandbits(64) if has_id else 0
-        # Each step deletes a part of the range in every group that still has a position.
+        # `positions` has the key at which the next step starts in each unfinished group.
         while positions:
             calls = []
             for group, position in positions.items():
@@ -287,7 +287,7 @@ class WriteMethods(ClientBase):
             lease: Attach the key to this lease, as in `put`.
             ttl: Delete the key after this many seconds, as in `put`.
             keep_ttl: True keeps the key's current lease or ttl. False removes it, as `put` does. By
-                default it is removed with a warning.
+                default it is removed with a warning, unless `lease` or `ttl` replaces it.
             holding: Write only while this lock or job is held, as in `put`.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
@@ -295,7 +295,7 @@ class WriteMethods(ClientBase):
             The revision of the write.
 
         Raises:
-            Conflict: The key is not in the expected state. `Conflict.current` is its item.
+            Conflict: The key is not in the expected state. `Conflict.current` is its current item.
 
         Example::
 
