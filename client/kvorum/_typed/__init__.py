@@ -1,1 +1,1 @@
-"""Values as application objects: codecs, and typed wrappers of the client, watches and views."""
+"""Codecs, and the wrappers that apply them to the client, transactions, watches and views."""

@@ -42,9 +42,9 @@ class TypedClient(Generic[T]):
     """Reads and writes application objects instead of bytes, converting them with a `Codec`.
 
     Created by `AsyncClient.typed`; do not construct it directly. It shares that client's
-    connections and needs no closing. Each method has the arguments and errors of the `AsyncClient`
-    method of the same name. For other operations, such as `delete_range`, use the client
-    itself.
+    connections and needs no closing. Arguments and errors have the same meaning as in the
+    `AsyncClient` method of the same name. For other operations and options, such as `delete_range`
+    or `keys_only`, use the client itself.
     """
 
     def __init__(self, client: TypedBase, codec: Codec[T]) -> None:

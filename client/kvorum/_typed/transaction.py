@@ -48,7 +48,11 @@ class TypedTransaction(Generic[T]):
 
     @property
     def id(self) -> str:
-        """The id to pass to `AsyncClient.transaction_outcome`."""
+        """The id to pass to `AsyncClient.transaction_outcome`.
+
+        Raises:
+            InvalidRequest: The commit has not started, or the transaction wrote nothing.
+        """
         return self._transaction.id
 
     async def get(self, key: Bytes) -> TypedItem[T] | None:

@@ -15,8 +15,8 @@ T = TypeVar("T")
 class TypedView(Mapping[bytes, TypedItem[T]]):
     """A `View` that maps each key to a `TypedItem`, whose value is decoded by a codec.
 
-    Created by `TypedClient.view`; do not construct it directly. Each stored value is decoded once,
-    so all readers share the decoded object and must not modify it. If a value does not decode, only
+    Created by `TypedClient.view`; do not construct it directly. Decoded values are cached, so
+    readers share the decoded object and must not modify it. If a value does not decode, only
     reading its `value` raises `DecodeError`; the view continues to be updated.
     """
 
@@ -64,13 +64,15 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
 
     @property
     def revision(self) -> int:
-        """The revision up to which this view includes all changes."""
+        """The revision up to which this view includes all changes. Each partition has its own
+        revision; this is the lowest of them.
+        """
         return self._view.revision
 
     @property
     def stale_for(self) -> float:
-        """The seconds since the view last received a message from the cluster. A large value means
-        that it may be out of date.
+        """The seconds without a message from the cluster, like `View.stale_for`. A large value
+        means that the view may be out of date.
         """
         return self._view.stale_for
 
@@ -87,8 +89,8 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
         """Wait until the view includes all changes up to a revision, like `View.wait_for`.
 
         Args:
-            revision: The revision. By default, wait for all writes that were acknowledged before
-                the call.
+            revision: The revision, which is allowed only if the view covers one partition. By
+                default, wait for all writes that were acknowledged before the call.
             timeout: The deadline in seconds. Defaults to the view's `timeout`.
 
         Example::

@@ -84,7 +84,7 @@ class TypedWatch(Generic[T]):
 
     @property
     def stale_for(self) -> float:
-        """The seconds since this watch last received a message from a node that serves it."""
+        """The seconds without a message from a serving node, like `Watch.stale_for`."""
         return self._watch.stale_for
 
 
