@@ -3,7 +3,8 @@
     async with kvorum.AsyncClient("127.0.0.1:7400") as kv:
         await kv.put("greeting", "hello")
 
-This module is the entire public API. Names that start with an underscore may change.
+The public API consists of this module, `kvorum.testing` and `kvorum.limits`. Names that start with
+an underscore may change.
 """
 
 from kvorum import _pickling

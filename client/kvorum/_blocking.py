@@ -1,17 +1,17 @@
 """Derive blocking wrappers from async classes, such as `Client` from `AsyncClient`.
 
 Each class has a single, async implementation. Its blocking wrapper, called its twin, declares the
-same method and property names. A method of the twin submits the original coroutine to the client's
-event loop (see `_io.loop_thread`) and waits for the result. Signatures are derived from the
-original, and `tests/unit/client/test_blocking.py` detects names that a twin lacks.
+same method and property names. Most methods of a twin submit the original to the client's event
+loop (see `_io.loop_thread`) and wait for the result. Signatures are derived from the original, and
+`tests/unit/client/test_blocking.py` detects names that a twin lacks.
 
 Some methods accept either an async object or its twin as an argument, for example a `Lock` or a
 `BlockingLock`. They call `asynchronous` to get the async object. A callback that is passed to a
 twin runs in the calling thread, not in the event loop.
 
 A forked child never runs its parent's async objects, which another thread may have left half
-updated. Instead, an inherited twin creates a copy of itself by repeating the call that created it,
-and forwards all calls to that copy.
+updated. Instead, an inherited `Client`, or a twin from `factory`, repeats the call that created it,
+and forwards its calls to that copy. Other twins, such as watches, raise `ClientClosed` in a child.
 """
 
 import asyncio
@@ -58,7 +58,7 @@ class Blocking(Generic[A_co]):
     """The base class of twins."""
 
     _has_owner = False
-    """Whether the object is a lock, whose methods depend on the calling thread or task."""
+    """Whether the object is a lock or leadership, which belongs to its caller (see `_io.owner`)."""
 
     def __init__(self, original: A_co, thread: LoopThread) -> None:
         self._original = original
@@ -105,7 +105,9 @@ class Blocking(Generic[A_co]):
         *,
         acquires: bool = False,
     ) -> Callable[[], T]:
-        """Return a call of the async object's `method`, for the event loop's thread."""
+        """Return a call of the async object's `method`, for the event loop's thread. With
+        `acquires`, record the caller as the owner of the lock.
+        """
         call = functools.partial(method, self._original, *args, **kwargs)
         # Only the methods of locks and calls with `holding=` need to know their caller.
         if not self._has_owner and "holding" not in kwargs:
@@ -118,7 +120,7 @@ class Blocking(Generic[A_co]):
         return functools.partial(owner.run, call)
 
     def _release_inherited(self) -> bool:
-        """Release the object if it is inherited and that needs no call. Return whether it did."""
+        """If this twin is a view that a forked child inherited, close it and return True."""
         return False
 
 
@@ -222,7 +224,7 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
                 pending = self._thread.call(self._bind(method, args, kwargs))
             if not pending.is_over:
                 try:
-                    # This must be the first call, as in `LoopThread.run`.
+                    # Post first, because a second signal can raise an exception after any call.
                     self._thread.posted.put(pending.begin)
                     with suppress(KvorumError, RuntimeError):  # `failure` is raised instead
                         self._thread.wait(pending)
@@ -265,7 +267,7 @@ def direct(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]:
 
 
 def factory(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]:
-    """Expose a `method` that only constructs an object, which also works in a forked child."""
+    """Expose a `method` that only constructs an object. A forked child constructs it again."""
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> W:
         def make() -> W:

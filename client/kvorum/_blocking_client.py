@@ -1,8 +1,7 @@
 """The blocking client, derived from `AsyncClient` method by method.
 
-A `Client` owns a thread that runs an event loop and an `AsyncClient`. Each method submits the
-coroutine of the same name to that loop and waits for the result. The wrappers in `_blocking`
-preserve the signatures for editors and type checkers.
+A `Client` owns an `AsyncClient` and a thread that runs its event loop. `_blocking` defines the
+wrappers of the methods.
 """
 
 import encodings.idna  # noqa: F401 - imported early for the reason given in `Client._wrap`

@@ -109,9 +109,9 @@ class AsyncClient(
     it. Leases survive this move; watches and views do not.
 
     Keys and values are `bytes` or `str` (encoded as UTF-8), and are returned as `bytes`; `typed`
-    converts values to other types. Durations are in seconds, or a `timedelta`. Every call
-    ends within about 50 ms of its deadline and can be cancelled at any time. If the event loop is
-    blocked, the deadlines of pending requests are postponed by that time.
+    converts values to other types. Durations are in seconds, or a `timedelta`. A request that times
+    out fails within about 50 ms of its deadline, and every call can be cancelled at any time. If
+    the event loop is blocked, the deadlines of pending requests are postponed by that time.
 
     Each method lists only its specific errors. Any call may also raise `Unavailable` (including
     `Busy` and `DiskFull`), `DeadlineExceeded`, `Unauthenticated`, `PermissionDenied`,
@@ -125,14 +125,15 @@ class AsyncClient(
             DNS returns. Defaults to `KVORUM_ENDPOINTS`, or else to the cluster of `kvorum up`.
         timeout: The default deadline of a call, in seconds.
         cluster_id: Reject nodes of any other cluster. Bytes or a hexadecimal string.
-        sessions: If false, the client opens no session and gives up exactly-once writes. A write
-            whose connection breaks then raises `UnknownOutcome` immediately.
+        sessions: Whether the cluster remembers the results of this client's writes, so that a
+            retry is not applied twice. If false, a write whose connection breaks raises
+            `UnknownOutcome` immediately.
         balancing: How to choose a node for watches and for reads with `max_staleness`. `"sticky"`
             uses one node until it fails, `"round_robin"` uses all in turn, and `"least_loaded"`
             uses the one with the fewest pending requests from this client.
         follower_reads: If true, `balancing` also chooses the node for linearizable reads of keys.
-            A follower obtains a read index from the leader and reads its own replica, so the
-            results are as current as the leader's. Followers do this from feature level 6 on.
+            A follower first catches up with the leader's commit index, so its results are as
+            current as the leader's. Followers do this from feature level 6 on.
         transport: `"frames"` (kvorum's own protocol over TCP) or `"grpc"`. gRPC is slower and is
             meant for networks that allow only HTTP/2. It requires `pip install 'kvorum[grpc]'`.
         tls: A `TLS` object, the path of the cluster's CA certificate, or True for the system's CAs.
@@ -259,7 +260,8 @@ class AsyncClient(
         await self.close()
 
     async def close(self) -> None:
-        """Close the client's sessions and connections. Idempotent.
+        """Release the client's locks and `Lease` objects, and close its sessions and connections.
+        Idempotent.
 
         This takes at most about a second. Pending calls raise `ClientClosed`, or
         `UnknownOutcome` if they are writes in flight.

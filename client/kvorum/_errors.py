@@ -1,9 +1,9 @@
 """The exceptions of this library; docs/reference/errors.md explains how to handle them.
 
 `UnknownOutcome` means that a write may or may not have been applied. Any other error means that the
-request changed nothing. The exceptions are `put_many`, `delete_range` and a large `revert`, which
-consist of independent writes: if one is rejected, others may have succeeded. Likewise, `compact`
-with `reclaim` can fail after it has discarded the history.
+request changed nothing. That does not apply to `put_many`, `delete_range` and a large `revert`,
+which consist of independent writes: if one is rejected, others may have succeeded. Likewise,
+`compact` with `reclaim` can fail after it has discarded the history.
 
 Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE, WINDOW_EXCEEDED) and
 leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the caller only as
@@ -31,7 +31,7 @@ class KvorumError(Exception):
     _code: wire.ErrorCode = wire.UNSPECIFIED
     """The error code that the node returned, for gateways that forward it."""
     _rule = ""
-    """The `rule` field of the node's error."""
+    """The name of the limit or rule that the request violated (see `kvorum_proto.wire.rules`)."""
 
     def __str__(self) -> str:
         return shorten(super().__str__())
@@ -88,7 +88,8 @@ class Conflict(KvorumError):
     """A compare-and-set did not match, or data that a transaction read has changed.
 
     Attributes:
-        current: The current item. None if the key is absent, and always for a transaction.
+        current: The current item. None if the key is absent, and always for a transaction or a
+            revert.
     """
 
     def __init__(self, message: str, current: Item | None) -> None:
@@ -100,7 +101,7 @@ class Conflict(KvorumError):
 
 
 class RevertConflict(Conflict):
-    """Keys were changed after the preview of a revert, which did not overwrite them.
+    """Keys were changed after the preview of a revert. The revert did not overwrite them.
 
     Nothing was written, unless the error is a `PartlyReverted`.
 
@@ -130,7 +131,7 @@ class InvalidRequest(KvorumError, ValueError):
 
 
 class Malformed(InvalidRequest):
-    """The node could not parse the request, because client and cluster versions differ."""
+    """The node could not parse the request. The client and cluster versions may differ."""
 
 
 class LimitExceeded(InvalidRequest):
@@ -210,11 +211,13 @@ class LeaseExists(KvorumError):
 
 
 class LeaseLost(KvorumError):
-    """A lease could not be renewed or was revoked by another client. Its keys are deleted."""
+    """A lease or a queue's job was lost, because the lease was revoked or could not be renewed.
+    The cluster deletes the lease's keys.
+    """
 
 
 class LockLost(LeaseLost):
-    """A lock was lost while it was held. Another client may hold it now."""
+    """A lock, permit or leadership was lost while it was held. Another client may hold it now."""
 
 
 class Locked(KvorumError):
@@ -243,7 +246,7 @@ class WrongLoop(KvorumError, RuntimeError):
 
 
 class ClientClosed(KvorumError):
-    """The client is closed, or the object belongs to the parent of a fork. Create a new one."""
+    """The client, watch or view is closed, or belongs to the parent of a fork. Create a new one."""
 
 
 def _restore(kind: type[KvorumError], arguments: tuple[object, ...]) -> KvorumError:

@@ -39,7 +39,7 @@ TXN_DEPTH_MAX = 32
 requests in its frame.
 """
 REQUEST_BYTES_CEILING = 7 << 20
-"""The limit even if `request_bytes_max` is higher, because a request must fit in one frame."""
+"""The size limit of a request regardless of the server's options. A request must fit in a frame."""
 REQUEST_BYTES_MAX = 2 << 20
 """The default of the server option `request_bytes_max`."""
 
@@ -103,7 +103,6 @@ def as_key(value: Bytes, name: str = "key") -> bytes:
 
 
 def as_int64(value: int, name: str) -> int:
-    """Return `value` after checking that it is a signed 64-bit integer."""
     if isinstance(value, bool) or not isinstance(value, int):
         raise TypeError(f"{name} must be int, not {type(value).__name__}")
     if not INT64_MIN <= value <= INT64_MAX:
@@ -180,6 +179,7 @@ def glob_of(
 def check_everything(key: bytes, range_end: bytes, everything: bool) -> str | None:
     """Return a warning if a range covers all keys although `everything` is false. The usual cause
     is a prefix that comes from an unset variable.
+
     Raise `InvalidRequest` if `everything` is combined with a narrower range.
     """
     covers_all = (key, range_end) == (FIRST_KEY, TO_THE_END)
@@ -283,7 +283,7 @@ class Scan:
         start: The first key of the range. Defaults to the start of the key space.
         end: The end of the range (exclusive). Defaults to the end of the key space.
         prefix: Select the keys with this prefix, instead of `start` and `end`.
-        limit: The maximum number of items; 0 means a full page.
+        limit: The maximum number of items; 0 means as many as fit into the txn's response.
         reverse: Read in descending key order.
         keys_only: Omit the values.
         count_only: Return only the number of keys.

@@ -1,5 +1,5 @@
-"""A storage for the `limits` package, which Flask-Limiter uses. Importing it registers
-``kvorum://``.
+"""A storage for the `limits` package, which Flask-Limiter uses. Importing this module registers the
+URI scheme ``kvorum://``.
 """
 
 import hashlib
@@ -42,8 +42,11 @@ _DETAILS_HIDDEN = (
 class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     """Stores rate limits in expiring keys under ``limits/``.
 
-    After a call has timed out, further calls raise `Unavailable` immediately, until a background
-    probe finds that their partition is available.
+    After a call has timed out, further calls except `reset` raise `Unavailable` immediately, until
+    a background probe finds that their partition is available.
+
+    In all methods, `key` names a rate limit, `expiry` is the length of its window in seconds,
+    `limit` is the number of hits that a window allows, and `amount` is the number of hits to add.
 
     Args:
         uri: ``kvorum://[user:password@][host:port,...][/namespace]``.
@@ -157,7 +160,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     # --- Moving window ---
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
-        """Record a hit if the last `expiry` seconds have capacity for it."""
+        """Record a hit if the last `expiry` seconds have capacity. Return whether they do."""
         stored = _stored(key, "moving")
         with self._client_for(stored) as client:
             hit = partial(self._windows_of(client).hit, stored, expiry, amount, limit)
@@ -171,7 +174,7 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
         return windows
 
     def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
-        """Return the time of a window's oldest hit, and its count."""
+        """Return the Unix time of a window's oldest hit, and the number of hits in the window."""
         hits = recent_hits(self._read(_stored(key, "moving")), time.time() - expiry)
         oldest = min((at for at, _ in hits), default=time.time())
         return oldest, sum(cost for _, cost in hits)
@@ -181,7 +184,10 @@ class KvorumStorage(Storage, MovingWindowSupport, SlidingWindowCounterSupport):
     def acquire_sliding_window_entry(
         self, key: str, limit: int, expiry: int, amount: int = 1
     ) -> bool:
-        """Count a hit if the weighted sum of the last two windows has capacity for it."""
+        """Count a hit unless it would exceed `limit`, and return whether it was counted.
+
+        The previous window counts in proportion to its overlap with the last `expiry` seconds.
+        """
         previous, current, remaining = _sliding_windows(key, expiry)
         maximum = limit - math.floor(self._count(previous) * remaining / expiry)
         try:
@@ -242,7 +248,7 @@ def _client_options(uri: str, options: dict[str, Any]) -> dict[str, Any]:
         elif not _is_valid(Namespace, given.get("namespace")):
             problem = "has an invalid namespace"
         elif "namespace" in given and _is_ambiguous(uri):
-            # The warning about stray characters would quote a namespace that is a string.
+            # Pass bytes, because the client's warning about invisible characters quotes a string.
             return given | {"namespace": given["namespace"].encode()} | options
         else:
             return given | options
@@ -255,7 +261,8 @@ def _client_options(uri: str, options: dict[str, Any]) -> dict[str, Any]:
 def _is_ambiguous(uri: str) -> bool:
     """Return whether the endpoints and the namespace of `uri` may be parts of a password.
 
-    ``ada:12/34@db:7400`` has the same form as ``db:7400/shop@eu:test``, which is valid.
+    ``ada:12/34@db:7400``, with the password ``12/34``, has the same form as the valid
+    ``db:7400/shop@eu:test``, with the namespace ``shop@eu:test``.
     """
     parts = urlsplit(uri)
     return ":" in parts.netloc and "@" in parts.path
