@@ -39,8 +39,8 @@ class _Redirect:
         from kvorum.testing._clients import probe_client
         from kvorum.testing._redirect import redirect_clients, redirect_new_clients
 
-        # Exit handlers run in reverse order. This one is registered before the application's, so
-        # they can still use the node.
+        # Exit handlers run in reverse order. This one is registered first, so that those of the
+        # application can still use the node.
         until_exit = ExitStack()
         atexit.register(until_exit.close)
         try:
@@ -106,8 +106,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> Iterator[None]
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the `kvorum_cluster` marker."""
-    _start_redirect(config)  # a plugin that `conftest.py` loads misses the earlier hook
+    """Register the `kvorum_cluster` marker, and start the redirect if that is still necessary."""
+    _start_redirect(config)  # if `conftest.py` loads this plugin, the hook above does not run
     config.addinivalue_line(
         "markers",
         "kvorum_cluster(nodes=3, partitions=1, options=()): configure the kvorum_cluster fixture",

@@ -34,8 +34,8 @@ class Cluster:
             `["--consensus", "paxos"]`.
 
     Raises:
-        ClusterError: The `server` extra is not installed, or a node does not start. The message
-            includes the node's log.
+        ClusterError: The system is Windows, the `server` extra is not installed, or a node does not
+            start. In the last case, the message includes the end of the node's log.
         ValueError: `nodes` or `partitions` is less than 1.
 
     Example::

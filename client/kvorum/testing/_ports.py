@@ -11,7 +11,8 @@ PORTS = range(20_000, 32_000)
 outgoing connection cannot take the port of a stopped node.
 """
 
-# Concurrent test processes start at different ports.
+# Concurrent test processes often have consecutive ids. The arbitrary factor makes them start at
+# ports that are well apart.
 _offsets = itertools.count(os.getpid() * 61)
 
 

@@ -61,7 +61,9 @@ def _swap_connections(caller: Caller, spare: Caller) -> Caller:
 
 @contextmanager
 def warn_about_other_clusters(endpoints: str) -> Iterator[None]:
-    """Warn if the block uses an existing client whose default endpoints are not `endpoints`."""
+    """Warn if the block uses an existing client without explicit endpoints that is not directed to
+    `endpoints`.
+    """
     with ExitStack() as stack:
         for caller in list(default_clients.callers):
             if caller.endpoints != parse_endpoints(endpoints):

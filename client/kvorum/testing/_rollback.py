@@ -17,6 +17,7 @@ def rolled_back(kv: Client) -> Iterator[None]:
     """Restore the keys of a one-partition cluster after the block, and revoke its new leases.
 
     Unlike `Client.revert`, this includes the keys of recipes and does not depend on the history.
+    A key whose lease has ended cannot be restored, and is deleted.
     """
     items = _all_items(kv)
     leases = _lease_ids(kv)
