@@ -47,7 +47,8 @@ class Admission:
     ) -> T:
         """Wait for admission, and return the result of `join`, which waits in the cluster.
 
-        `begin` starts the caller's timeout. `is_holding` returns whether the object has a holder.
+        `join` calls its argument when it finds the lock taken. `begin` starts the caller's timeout.
+        `is_holding` returns whether the `Lock` object has a holder.
         """
         waiter = _Waiter(begin)
         self._waiters[waiter] = None

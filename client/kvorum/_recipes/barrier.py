@@ -9,6 +9,8 @@ waits until that value changes.
 When enough parties are waiting, the last one to arrive writes a unique round number into all their
 keys. It does so in one txn, which fails if any of the keys was deleted or already has a round
 number. A party therefore belongs to at most one round. Any further party waits for the next round.
+
+To leave, a party revokes its lease, and waits until no key has the number of its round.
 """
 
 import asyncio

@@ -42,7 +42,10 @@ TOKEN_DIGITS = 16
 
 
 class Contender:
-    """A client's entry in a wait queue: a key with its own lease, and a fencing token."""
+    """A key with its own lease: an entry in a wait queue, or a consumer's claim on a job.
+
+    `written` is the result of the put that created the key. `keep` starts renewing the lease.
+    """
 
     __slots__ = (
         "_leases",
@@ -72,7 +75,7 @@ class Contender:
         self.depth = 0
         """The number of unreleased holds of a lock that use this entry."""
         self.hands_over = False
-        """Whether `leave` reports to the next waiter that no key is ahead of this one."""
+        """Whether `leave` signals a handover to the next waiter (see `wait_queue`)."""
         self._loss: str | None = None
         self._listeners: list[Callable[[str], None]] = []
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -94,7 +97,10 @@ class Contender:
         return self._loss or self._leases.overdue(self.kept_lease)
 
     def on_loss(self, listener: Callable[[str], None]) -> None:
-        """Call `listener` with the reason if the lease is lost, also in a later event loop."""
+        """Call `listener` with the reason if the lease is lost.
+
+        Unlike `ended`, this still works after the client has moved to another event loop.
+        """
         self._listeners.append(listener)
 
     async def leave(self) -> None:
@@ -110,7 +116,7 @@ class Contender:
             self.lose()
 
     def _announce_handover(self) -> None:
-        """Rewrite the key unchanged, which signals a handover (see `wait_queue`).
+        """Rewrite the key unchanged, which signals a handover.
 
         If the write fails or arrives after the deletion, the next waiter reads the queue as usual.
         """
@@ -161,10 +167,9 @@ async def contend(
     reads: Sequence[Range] = (),
     unless: Sequence[bytes] = (),
 ) -> Contender:
-    """Join the queue under `prefix`. The same txn first runs `reads`, which fill `seen`.
+    """Join the queue under `prefix`. The same txn first runs `reads`, for `Contender.seen`.
 
-    Raise `NotEmpty` if a key exists under one of the prefixes `unless`, or `Unavailable`. After a
-    failure, the key does not remain.
+    Raise `NotEmpty` if a key exists under one of the prefixes `unless`.
     """
     lease = leases.new_id()
     batch = CommandBatch()
@@ -193,11 +198,13 @@ async def send_grant(
     ttl_ms: int,
     undo: Callable[[], None] | None = None,
 ) -> tuple[Contender, list[Result]]:
-    """Send a txn that ends with the grant of `lease` and a put under `prefix`, and keep the lease.
+    """Send a txn that ends with the grant of `lease` and a put under `prefix`.
 
-    The failure branch may be another such txn. Return the contender and the results that precede
-    the grant. If the call raises an error although the txn may have been applied, `undo` runs and
-    the lease is revoked.
+    The failure branch may be another such txn. Start renewing the lease, and return the contender
+    and the results that precede the grant.
+
+    If the request fails or is cancelled, call `undo` and revoke the lease, because the txn may have
+    been applied. An unknown outcome is raised as `Unavailable`.
     """
     caller = leases.caller
     group = (await caller.table("txn", None)).group_of(prefix)
@@ -209,7 +216,7 @@ async def send_grant(
     except BaseException as error:
         if undo is not None:
             undo()
-        # The lease may have been granted. If the revocation fails too, it expires after its TTL.
+        # If the revocation fails too, the lease expires after its TTL.
         leases.revoke(group, lease)
         if isinstance(error, UnknownOutcome):
             raise Unavailable(

@@ -69,11 +69,13 @@ class Counter:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The new value; None for a striped counter, because no stripe holds the sum.
+            The new value; None with `mode="striped"`, because no single key holds the sum.
 
         Raises:
             OutOfBounds: The sum would exceed the counter's bounds. Nothing is added.
             NotAnInteger: The key's value is not a decimal integer.
+            Conflict: The counter adds by compare-and-set, and other clients changed the key during
+                every attempt. Nothing is added.
             Locked: The counter was created with `mode="pessimistic"`, which acquires a lock for
                 each addition, and other clients held that lock until the deadline.
 
@@ -158,6 +160,8 @@ class Counter:
 
         Raises:
             OutOfBounds: `number` is outside the counter's bounds.
+            SeveralPartitions: The keys of a striped counter are in several partitions. A `{tag}` in
+                the counter's name keeps them in one.
 
         Example::
 
@@ -174,7 +178,7 @@ class Counter:
         await self._client.txn(then=[Put(first, value), others], timeout=timeout)
 
     def _encode(self, number: int, old: int | None = None) -> bytes:
-        """Encode the new value `number`, or raise `OutOfBounds`."""
+        """Encode the new value `number`, or raise `OutOfBounds` with `old` in its message."""
         minimum = INT64_MIN if self._minimum is None else self._minimum
         maximum = INT64_MAX if self._maximum is None else self._maximum
         if not minimum <= number <= maximum:

@@ -49,7 +49,7 @@ class FencedResource:
 
     Args:
         remember: A function that durably stores the greater of its argument and the stored token,
-            and returns it. By default the highest token is kept only in memory.
+            and returns that maximum. By default the highest token is kept only in memory.
     """
 
     def __init__(self, remember: Callable[[int], int] | None = None) -> None:
@@ -57,6 +57,7 @@ class FencedResource:
         self._remember = remember or self._keep
         self._inside = Lock()
         self._turn = LoopLock()
+        """Queues the tasks, so that only one of them polls `_inside`."""
 
     def _keep(self, token: int) -> int:
         self._newest = max(token, self._newest)
@@ -72,8 +73,7 @@ class FencedResource:
 
     @contextmanager
     def access(self, token: int) -> Iterator[None]:
-        """Check a fencing token, and run a `with` block with exclusive access to the resource that
-        this `FencedResource` guards, such as a file.
+        """Check a fencing token, and run a `with` block with exclusive access to the resource.
 
         Other threads that call `access` on this object wait until the block ends. In a coroutine,
         the block must not await.
@@ -99,8 +99,8 @@ class FencedResource:
 
     @asynccontextmanager
     async def access_async(self, token: int) -> AsyncIterator[None]:
-        """Get exclusive access to the protected resource for an `async with` block, which may
-        await.
+        """Check a fencing token, and run an `async with` block with exclusive access to the
+        resource. The block may await.
 
         Args:
             token: The caller's fencing token.

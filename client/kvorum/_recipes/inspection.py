@@ -56,7 +56,7 @@ class LockInfo:
 
 
 def contenders_of(items: Iterable[Item]) -> dict[bytes, LockInfo]:
-    """Describe the keys of wait queues, each queue oldest first. Malformed keys are skipped."""
+    """Return a `LockInfo` for each well-formed key, ordered by wait queue and then by arrival."""
     queues: dict[tuple[bytes, bytes], list[tuple[int, str, Item]]] = defaultdict(list)
     for item in items:
         if parts := _KEY.fullmatch(item.key):
@@ -160,9 +160,9 @@ async def break_hold(
 ) -> LockInfo | None:
     """Implement `AsyncClient.break_lock`.
 
-    Each acquisition has its own lease, so revoking it cannot affect a successor. Deleting the key
-    would not work as well: the holder would not notice it, and the holder's fenced writes to other
-    partitions read-lock the key, which could block the delete.
+    Each acquisition has its own lease, so revoking the lease cannot affect a successor. Deleting
+    the key instead would have two drawbacks. The holder's renewals would not reveal the loss. Also,
+    the holder's fenced writes to other partitions read-lock the key, which could block the delete.
     """
     found = await _read(client, name, timeout)
     key = next((key for key, info in found.items() if info.token == token), None)

@@ -22,9 +22,10 @@ class Job:
     """A job from a `Queue`, held for the duration of an `async with` block.
 
     Created by `Queue.take`; do not construct it directly. The job is deleted when the block ends
-    normally. If the block raises, the job returns to its position in the queue, as the queue's
-    `retry_delay` and `deliveries_max` allow. If the consumer's lease is lost, another consumer may
-    get the job; `lost` is then set and the block raises `LeaseLost` on exit.
+    normally, except as described in `Transaction.finish`. If the block raises, the job returns to
+    the queue ahead of newer jobs, as the queue's `retry_delay` and `deliveries_max` allow. If the
+    consumer's lease is lost, another consumer may get the job; `lost` is then set and the block
+    raises `LeaseLost` on exit.
 
     Outside the block, all properties except `lost` raise `InvalidRequest`.
     """
@@ -88,8 +89,8 @@ class Job:
 
     @property
     def deliveries(self) -> int:
-        """The number of times that this job was delivered, including this time; 1 unless an earlier
-        consumer failed.
+        """The number of this job's deliveries that count toward `deliveries_max`, including this
+        one.
         """
         return self._require_taken().deliveries
 

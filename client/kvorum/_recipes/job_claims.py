@@ -1,9 +1,9 @@
 """Give each free job of a queue to one consumer.
 
-Jobs and waiting consumers are both ordered by arrival, and the k-th consumer gets the k-th free
-job. Every consumer sees both lists, so consumers that arrive together claim different jobs. A
-consumer that finds free jobs and no waiting consumer claims one without registering, which is
-called a *direct claim*.
+A waiting consumer *registers* by adding a key to the line (see `job_keys`). Jobs and registered
+consumers are both ordered by arrival, and the k-th consumer gets the k-th free job. Every consumer
+sees both lists, so consumers that register together claim different jobs. A consumer that finds
+free jobs and no waiting consumer claims a job without registering, which is a *direct claim*.
 
 A claim is a txn that checks that the job is still free. The reads before it therefore need not wait
 for transactions, and a client that dies during a commit does not stop the other consumers.
@@ -51,8 +51,11 @@ class Taken(NamedTuple):
     """A job that a consumer has claimed."""
 
     contender: Contender
+    """Has the lease of the claim."""
     token: int
+    """The fencing token, which is the revision of the claim."""
     job: bytes
+    """The job's id, as it appears in keys."""
     value: bytes
     deliveries: int
     completion: Completion
@@ -100,6 +103,7 @@ class Claims:
             )
         except (Unavailable, DeadlineExceeded, Locked):
             return None
+        # This consumer has no key, so pass one that sorts after those of all registered consumers.
         jobs, waiting = match(lines, prefix_end(keys.consumer))
         if waiting or not jobs:
             return None
@@ -122,7 +126,8 @@ class Claims:
                 client.leases, keys.held, batch, lease, self._ttl_ms, undo
             )
         except (NotEmpty, LimitExceeded):
-            # The chain may exceed a low limit on txns. A registered consumer sends single claims.
+            # Other consumers were faster, or the nested claims exceed the cluster's limits on the
+            # size of a txn. A registered consumer sends one claim at a time.
             return None
         except (DeadlineExceeded, Locked):
             timer.begin()  # a stalled transaction must not suspend the caller's timeout
@@ -198,7 +203,10 @@ class Claims:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Replace the key of `contender` with a claim. Return None if that key or `job` is gone."""
+        """Replace the key of `contender` with a claim on `job`.
+
+        Return None if that key has been deleted, or `job` is no longer free.
+        """
         keys = self._keys
         lease = contender.kept_lease.lease
         batch = CommandBatch()

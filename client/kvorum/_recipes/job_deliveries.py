@@ -1,8 +1,9 @@
 """Start and end the deliveries of a queue's jobs.
 
-A delivery ends with a txn that checks that its claim is still valid. Without such a txn, the claim
-disappears with its lease, and the job is free again with its position and delivery count. That is
-the fallback for every error here, so a job is never lost.
+A consumer deletes or delays its job, or marks it as failed, in a txn that checks that the claim is
+still valid. Without such a txn, the claim is deleted with its lease. The job is then free again,
+ahead of newer jobs, and keeps its delivery count. That is the fallback for every error here, so a
+job is never lost.
 """
 
 import asyncio
@@ -42,7 +43,7 @@ always exceeds its worker's time limit would be delivered indefinitely.
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """The options of a queue for jobs that fail. 0 disables an option."""
+    """A queue's `retry_delay` and `deliveries_max`. 0 disables an option."""
 
     delay_ms: int = 0
     deliveries_max: int = 0
@@ -102,6 +103,7 @@ class Deliveries:
                 await self._give_up(taken)
         if policy.is_set:
             kept_lease = taken.contender.kept_lease
+            # Closing the client during the delivery is an interruption, not a failure of the job.
             kept_lease.before_close = partial(
                 self._uncount, taken.job, kept_lease.lease, taken.deliveries
             )
@@ -165,7 +167,8 @@ class Deliveries:
     def _uncount(self, job: bytes, lease: int, deliveries: int) -> asyncio.Future[TxnResult] | None:
         """Call `Claims.uncount` for an interrupted delivery, with the limit `UNCOUNTED_MAX`."""
         # Every claim adds 1 to the counter's value and version. Undoing a claim subtracts 1 from
-        # the value, and adds 1 to the version.
+        # the value, and adds 1 to the version. The version therefore exceeds the value,
+        # `deliveries`, by 2 for each claim that was undone.
         is_below_limit = Compare(
             key=self.keys.deliveries + job,
             relation=Compare.LESS,
@@ -195,7 +198,10 @@ class Deliveries:
 async def check_level(
     client: RecipeClient, features: str, request: str, timeout: Duration | None
 ) -> None:
-    """Raise `InvalidRequest` if the cluster cannot have delayed and failed jobs yet."""
+    """Raise `InvalidRequest` if the cluster cannot have delayed and failed jobs yet.
+
+    `features` and `request` name the options and the call in error messages.
+    """
     await client.caller.table(request, timeout)
     if (level := client.caller.dispatcher.directory.level) < RETRYING_QUEUES_LEVEL:
         raise InvalidRequest(

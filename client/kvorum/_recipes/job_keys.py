@@ -2,13 +2,13 @@
 
 Key                   Meaning
 line/consumer/<id>    A consumer is waiting for a job.
-line/held/<job>       A consumer is working on the job.
+line/held/<job>       A consumer is working on the job. This key is its claim.
 line/job/<job>        The job is waiting or running.
 line_delayed/<job>    The job is delayed. Stores its due time and its last error.
 later/<due>/<job>     Orders the delayed jobs by their due time.
-failed/<job>          The job has used its deliveries. Stores its last error.
+failed/<job>          The job has reached `deliveries_max`. Stores its last error.
 payload/<job>         Stores the job's value.
-deliveries/<job>      Stores the number of times the job was claimed.
+deliveries/<job>      Stores the job's delivery count.
 
 The *line* is the range `line/`. Every take reads it, so delayed and failed jobs are outside it. The
 first two kinds of keys are attached to the consumer's lease, and are deleted if the consumer dies.
@@ -51,7 +51,10 @@ class Keys:
         return self.job, RecipeKey(prefix_end(self.delayed))
 
     def appends(self, value: bytes, due_ms: int | None) -> list[wire.Put]:
-        """Return the sequential puts that add a job, the payload first."""
+        """Return the puts that add a job, the payload first.
+
+        The puts are sequential: the node appends a number to each key, which becomes the job's id.
+        """
         entries: list[tuple[bytes, bytes]] = [(self.payload, value)]
         if due_ms is None:
             entries.append((self.job, b""))
@@ -96,6 +99,8 @@ class Keys:
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[list[bytes], list[bytes]]:
     """Return the free jobs that are left for `consumer`, and the consumers ahead of it.
+
+    `lines` has the keys of the line. Each consumer ahead gets one of the oldest free jobs.
 
     >>> lines = b"consumer/3 consumer/5 consumer/7 held/1 job/1 job/2 job/4".split()
     >>> match(lines, b"consumer/5"), match(lines, b"consumer/7")

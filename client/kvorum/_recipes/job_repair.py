@@ -1,6 +1,6 @@
 """List, remove and retry the jobs of a queue.
 
-Each change is one conditional txn for one job, so it is safe beside producers and consumers.
+Each change is one conditional txn for one job, so producers and consumers can keep running.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from kvorum._types import Duration, Item
 JobState: TypeAlias = Literal["waiting", "running", "delayed", "failed"]
 
 LISTED_PAGE_JOBS = 32
-"""The number of jobs that a listing reads together. A value may have 1.5 MiB by default."""
+"""A listing reads small pages, because it includes the payloads, by default up to 1.5 MiB each."""
 CHANGED_PAGE_JOBS = 256
 
 
@@ -32,10 +32,10 @@ class JobInfo:
         id: The id that `Queue.put` returned.
         state: "waiting", "running", "delayed" or "failed".
         value: The job's payload.
-        deliveries: The number of deliveries so far.
+        deliveries: The number of deliveries so far that count toward `deliveries_max`.
         error: The last error of a delayed or failed job, or None.
         due: When a delayed job is due, in Unix seconds, or None.
-        lease: The lease of a running job's consumer, or 0.
+        lease: The id of the lease with which a consumer holds a running job, or 0.
     """
 
     id: int
@@ -56,8 +56,8 @@ class QueueCounts:
     Attributes:
         waiting: The jobs that a consumer can take now.
         running: The jobs that consumers hold.
-        delayed: The jobs that wait for their due time, or for a consumer to notice it.
-        failed: The jobs that have used their deliveries.
+        delayed: The jobs that are not due yet, and due jobs for which no consumer has checked yet.
+        failed: The jobs that are no longer delivered, because they have reached `deliveries_max`.
         consumers: The consumers that are waiting for a job.
     """
 
@@ -190,7 +190,7 @@ class Repair:
         return described
 
     async def remove(self, job: bytes, state: JobState | None = None) -> bool:
-        """Delete `job` if it is in `state`. Return whether it was."""
+        """Delete `job` if it is in `state` (None matches any). Return whether it was deleted."""
         keys = self.keys
         deletes = [Delete(key) for key in (*keys.of_running(job), keys.failed + job)]
         is_in_state = self._conditions(job, state)
@@ -258,7 +258,10 @@ class Repair:
     async def change_all(
         self, state: JobState | None, change: Callable[[bytes], Awaitable[bool]]
     ) -> int:
-        """Call `change` for each job in `state`, and return how often it returned True."""
+        """Call `change` for each job in `state`, and return how often it returned True.
+
+        `change` must check the state itself, because `_ids` may also yield jobs in other states.
+        """
         changed = 0
         async for jobs in self._ids(state, CHANGED_PAGE_JOBS):
             outcomes = await asyncio.gather(*map(change, jobs), return_exceptions=True)

@@ -24,14 +24,20 @@ from kvorum._types import Duration, ScanResult
 from kvorum_proto.command_pb2 import CommandBatch, Query
 
 CHECK_SECONDS = 0.2
-"""The minimum time between a client's checks while no job is due, and so how late a job may be."""
+"""The minimum time between a client's checks, unless the client knows of a due job or has delayed
+one itself. A delayed job can be late by this time.
+"""
 SLEEP_SECONDS_MAX = 30.0
 """The longest sleep until a due time, because the leader's clock may be corrected at any time."""
 ERROR_PAUSE_SECONDS = 1.0
 FIRST_READ_SHARE = 0.1
-"""The share of the client's timeout after which a take stops waiting for an optional request."""
+"""The fraction of the client's timeout for which a take waits for a request that it can do without,
+such as the check for due jobs.
+"""
 MOVES_MAX = 32
-"""The number of jobs in one txn. It stays below the default `transaction_operations_max`."""
+"""The most jobs that one txn moves. Each needs three operations, and the server option
+`transaction_operations_max` allows 128 by default.
+"""
 SCHEDULES_MAX = 1024
 """At this number of schedules, a client drops those for which no take is waiting."""
 
@@ -67,7 +73,7 @@ class Schedule:
         return schedules[keys.later]
 
     def invalidate(self) -> None:
-        """Make the next take check, because this client has delayed a job."""
+        """Make the next take check for due jobs, because this client has delayed a job."""
         self._checked_at = -math.inf
 
     @property
@@ -82,7 +88,7 @@ class Schedule:
         return min(self._checked_at + CHECK_SECONDS, self._due_at) - self._now()
 
     async def check(self) -> None:
-        """Move the jobs that are due, unless a check has just ended.
+        """Move one batch of due jobs, unless a recent check has left none.
 
         A slow check continues in the background, so that it does not delay the jobs that are
         already in the line.
@@ -187,7 +193,8 @@ class Schedule:
 
     async def _follow(self) -> None:
         while True:
-            # Most waits are short, and end here without the cost of a second watch.
+            # Most takes wait only briefly. They cancel this task during the sleep, before it has
+            # opened a watch on the delayed jobs.
             await asyncio.sleep(self._seconds_until_check())
             if check := self._current_check():
                 await asyncio.wait([check])
@@ -205,7 +212,7 @@ class Schedule:
         seconds = None
         if self._due_at < math.inf:
             seconds = min(self._due_at - self._now(), SLEEP_SECONDS_MAX)
-            if seconds <= CHECK_SECONDS:  # `_follow` sleeps for so short a time without a watch
+            if seconds <= CHECK_SECONDS:  # not worth a watch; `_follow` sleeps instead
                 return
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):

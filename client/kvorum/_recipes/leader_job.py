@@ -18,6 +18,7 @@ PAUSE_SECONDS = 0.5
 """The delay before a client campaigns again, which gives another candidate time to take over."""
 
 STOP_POLL_SECONDS = 0.1
+"""`stop` is polled, because a `threading.Event` cannot be awaited."""
 
 Stop = threading.Event | asyncio.Event
 
@@ -32,9 +33,9 @@ async def run_while_leading(
 ) -> T | None:
     """Call `function` once this client has won `election`, and return the function's result.
 
-    `value` is published as the leader's value. If the leadership is lost or the cluster becomes
-    unavailable before the function returns, campaign again and call the function again. Once
-    `stop` is set, return None instead of campaigning.
+    `value` is published as the leader's value. If the leadership is lost, or the campaign or the
+    function raises one of `OUTAGES`, campaign again and call the function again. Once `stop` is
+    set, return None instead of campaigning.
     """
     while not stop.is_set():
         leadership = election.campaign(value)
@@ -85,7 +86,8 @@ async def _run_in_own_task(
     """Run `function(leadership)` in a new task, and return the result.
 
     If the calling task is cancelled, cancel the new task and wait for it. Then raise
-    `CancelledError`, even if the new task failed with a cluster outage or a lost lease.
+    `CancelledError`, even if the new task failed with a cluster outage or a lost lease. Such an
+    error would hide the cancellation, and `run_while_leading` would campaign again.
     """
 
     async def lead() -> T:
@@ -107,7 +109,6 @@ async def _run_in_own_task(
 
 
 def _ungrouped(error: BaseException) -> list[BaseException]:
-    """Return the exceptions inside `error` if it is an exception group, and otherwise `[error]`."""
     if isinstance(error, BaseExceptionGroup):
         return [leaf for inner in error.exceptions for leaf in _ungrouped(inner)]
     return [error]
@@ -119,8 +120,8 @@ def underlying_interrupt(error: BaseException) -> BaseException | None:
 
     Always return None unless `error` reports a cluster outage or a lost lease.
     """
-    # A leader job is restarted after an outage or a lost lease. If such an error hid an interrupt,
-    # the job would restart although the user has tried to stop it.
+    # `run_while_leading` campaigns again after an outage or a lost lease. If such an error hid an
+    # interrupt, the function would run again although the user has tried to stop it.
     context = error.__context__ if isinstance(error, OUTAGES + LOSSES) else None
     while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):
         context = context.__context__

@@ -56,7 +56,8 @@ def _checked_result(function: Callable[..., Any], result: object) -> object:
     """Return `result`, unless it has a body that would start after the release.
 
     `_check_function` cannot detect this for a plain function that wraps an async one. Such a
-    wrapper may return the coroutine, or it may run the coroutine, as `async_to_sync` does.
+    wrapper may return the coroutine, or it may run the coroutine, as asgiref's `async_to_sync`
+    does.
     """
     if inspect.iscoroutine(result):
         result.close()  # avoids a warning that it was never awaited

@@ -104,7 +104,7 @@ class RecipeMethods(KeyValue):
         """Create a counter that is stored under a key.
 
         Args:
-            name: The key.
+            name: The key, or the prefix of a striped counter's keys.
             mode: How concurrent additions are handled. `"atomic"` adds on the server and suits most
                 uses, `"optimistic"` uses compare-and-set, `"pessimistic"` uses a lock, and
                 `"striped"` spreads additions over 16 keys.
@@ -339,7 +339,8 @@ class RecipeMethods(KeyValue):
             timeout: The deadline for each request, in seconds.
 
         Returns:
-            The clients of each lock in the namespace, in order of arrival.
+            The holders and waiters, grouped by lock and in order of arrival. A client with a
+            `namespace` gets only the locks in that namespace.
 
         Example::
 
@@ -459,7 +460,7 @@ class RecipeMethods(KeyValue):
             value: Identifies this client to observers of the election. Defaults to the host name
                 and process id.
             stop: A `threading.Event` or `asyncio.Event`. Once it is set, the client stops
-                campaigning. A running `function` is not interrupted, and should check it too.
+                campaigning. A running `function` is not interrupted, and should check `stop` too.
 
         Returns:
             The result of the first run of `function` that ends while the client still leads, or
@@ -490,7 +491,7 @@ class RecipeMethods(KeyValue):
 
         The options apply to the jobs that this object takes, and are not stored. Without
         `retry_delay` and `deliveries_max`, a failing job is delivered again immediately and
-        indefinitely.
+        indefinitely. These two options need feature level 8.
 
         Args:
             name: The name of the queue.
@@ -642,7 +643,7 @@ def blocking_run_as_leader(
         try:
             return function(BlockingLeadership(leadership, self._local()._thread))
         except Exception as error:
-            # If the cleanup after Ctrl-C or `sys.exit` fails, the job must not start again.
+            # If the cleanup after Ctrl-C or `sys.exit` fails, `function` must not run again.
             if (interrupt := underlying_interrupt(error)) is not None:
                 raise interrupt from None
             raise

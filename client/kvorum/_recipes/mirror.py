@@ -1,9 +1,4 @@
-"""Keep a local copy of a small range of keys, such as the wait queue of a lock.
-
-The range is read once, at a single revision, and then watched from the next revision. If a
-compaction interrupts the watch, the range is read again, and only the intermediate states are
-missed. Every change is yielded separately and in order.
-"""
+"""Read and watch a small range of keys in one partition, such as the wait queue of a lock."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -77,9 +72,12 @@ async def mirrored(
 ) -> AsyncGenerator[Mirror, None]:
     """Yield a dict of the keys and values under `prefix`, initially and after each change.
 
-    The same dict is updated in place and yielded each time. Close the iterator if you stop
-    iterating early. If `limit` is not 0, at most `limit` keys are read, so a dict of that size may
-    be incomplete.
+    The keys are read at one revision. A watch then applies each change to the dict, in place and in
+    order. If a compaction interrupts the watch, the keys are read into a new dict, and the
+    intermediate states are skipped.
+
+    If `limit` is not 0, at most `limit` keys are read, so a dict of that size may be incomplete.
+    The caller must close the iterator.
     """
     mirror = await read_state(client, prefix, limit=limit, ignores_locks=ignores_locks)
     while True:
@@ -100,7 +98,7 @@ async def mirrored(
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
     watch = client.watch(start=RecipeKey(start), end=RecipeKey(end), **options)
     # A node that lags behind its leader would delay the waiter. With this option, a watch that
-    # receives no events compares its node with the leader, and moves if the node lags.
+    # receives no events compares its node with the leader, and switches nodes if that one lags.
     watch.checks_silence = True
     return watch
 
@@ -136,8 +134,9 @@ async def until_deleted(
 async def until_handover(client: RecipeClient, ahead: bytes, own: bytes, revision: int) -> bool:
     """Wait until one of the adjacent keys `ahead` and `own` is deleted after `revision`.
 
-    Return True if `ahead` was rewritten and then deleted while `own` existed. Return False in all
-    other cases, including a compacted history.
+    Return whether the lock was handed over to the waiter with the key `own` (see `wait_queue`). The
+    holder signals a handover by rewriting its key, `ahead`, before that key is deleted. If the
+    history was compacted, return False.
     """
     is_rewritten = False
     with suppress(Compacted):

@@ -1,5 +1,7 @@
 """The moving window of a rate limit: one key that lists the recent hits.
 
+A *hit* is a request that `kvorum.limits` counts, and its *cost* is how much of the limit it uses.
+
 The key is updated by compare-and-set, so concurrent hits would conflict. A client therefore has one
 update per window in flight. The hits that arrive during that update form the next batch, which
 needs one read and at most one write. A batch is fixed before its read, so no hit is rejected for a
@@ -49,7 +51,7 @@ class MovingWindows:
         self.client = client
         self._clock = clock
         self._active: dict[tuple[bytes, int], _Window] = {}
-        """The windows with undecided hits, by key and length."""
+        """The windows with undecided hits, by key and length in seconds."""
 
     async def hit(self, key: bytes, seconds: int, cost: int, limit: int) -> bool:
         """Record a hit if the costs of the last `seconds` stay within `limit`, and return whether
@@ -71,7 +73,8 @@ class MovingWindows:
                 try:
                     await self._decide(key, seconds, batch)
                 except Exception as error:  # noqa: BLE001 - raised by each hit of the batch
-                    if isinstance(error, OUTAGES):  # do not wait for a second timeout
+                    # In an outage, the next batch would only wait for another timeout.
+                    if isinstance(error, OUTAGES):
                         batch += window.waiting
                     for request in _undecided(batch):
                         # Each caller needs its own traceback.
@@ -82,8 +85,9 @@ class MovingWindows:
     async def _decide(self, key: bytes, seconds: int, batch: list[_Request]) -> None:
         """Accept or reject each hit of `batch`, in order."""
         loop = asyncio.get_running_loop()
-        # The batch has no overall deadline. Each request has its own, which the client extends if
-        # the process was paused. `conflicts_end_at` limits only the retries after conflicts.
+        # The batch has no overall deadline. Each read and write has its own, which the client
+        # extends if the process was paused. `conflicts_end_at` limits only the retries after
+        # conflicts.
         item = await self.client.get(key)
         conflicts_end_at = None
         # Each conflict is another client's accepted hit, so some client always makes progress.

@@ -170,6 +170,9 @@ class Party:
     async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
         """Iterate over the list of members as it changes.
 
+        A client that is disconnected for longer than the cluster retains history may miss changes,
+        but then receives the current list.
+
         Yields:
             The current members, then the members after each join or leave.
 

@@ -1,7 +1,8 @@
 """FIFO job queues with at-least-once delivery.
 
-`job_keys` has the stored form, `job_claims` and `job_deliveries` the consumer's side,
-`job_schedule` the delayed jobs, and `job_repair` the operator's side.
+`job_keys` defines how jobs are stored. `job`, `job_deliveries`, `job_claims` and `job_timer`
+implement `Queue.take`. `job_schedule` makes delayed jobs available when they are due, and
+`job_repair` lists, removes and retries jobs.
 """
 
 from collections.abc import AsyncIterator, Iterable
@@ -31,8 +32,8 @@ class Queue:
     """A FIFO job queue with at-least-once delivery.
 
     Created by `AsyncClient.queue`; do not construct it directly. A job is delivered again if its
-    `async with` block raises, or if its consumer dies before the end of the block. A crashed
-    consumer holds its job for `ttl` seconds.
+    `async with` block raises, or if its consumer dies before the end of the block, until the job
+    reaches `deliveries_max`. A crashed consumer holds its job until the queue's `ttl` expires.
 
     Example::
 
@@ -76,7 +77,7 @@ class Queue:
 
         Args:
             value: The job's payload.
-            delay: Deliver the job no earlier than after this many seconds.
+            delay: Deliver the job no earlier than after this many seconds. Needs feature level 8.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -108,7 +109,7 @@ class Queue:
 
         Args:
             values: The payloads.
-            delay: Deliver the jobs no earlier than after this many seconds.
+            delay: Deliver the jobs no earlier than after this many seconds. Needs feature level 8.
             timeout: The deadline in seconds. Jobs are sent in batches of up to 16,384, and the
                 deadline applies to each batch separately.
 
@@ -188,7 +189,10 @@ class Queue:
     async def counts(
         self, *, max_staleness: Duration | None = None, timeout: Duration | None = None
     ) -> QueueCounts:
-        """Count the jobs in each state. The counts are not from one moment.
+        """Count the jobs in each state.
+
+        Each count is a separate read, so a job that changes its state during the call may be missed
+        or counted twice.
 
         Args:
             max_staleness: Let any replica respond, as in `AsyncClient.get`.
@@ -257,10 +261,10 @@ class Queue:
         return await Repair(self._client, self._keys, timeout).remove(_digits_of_id(job_id))
 
     async def retry(self, job_id: int | None = None, *, timeout: Duration | None = None) -> int:
-        """Return failed jobs to their positions in the queue, and reset their delivery counts.
+        """Return failed jobs to the queue, ahead of newer jobs, and reset their delivery counts.
 
         Args:
-            job_id: Retry only this job. If it is delayed, end its delay.
+            job_id: Retry only this job. If it is delayed, end its delay but keep its count.
             timeout: The deadline of each request in seconds. Defaults to the client's `timeout`.
 
         Returns:

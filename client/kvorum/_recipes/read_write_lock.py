@@ -24,7 +24,8 @@ class ReadWriteLock:
     because `read` and `write` return a new `Lock` each time.
 
     Do not request a second lock while holding one. The task deadlocks if either lock is a write
-    lock. With two read locks, it deadlocks if a writer has started to wait in the meantime.
+    lock. With two read locks, it deadlocks if a writer has started to wait in the meantime. The
+    example nests locks only to show which ones exclude each other.
 
     Example::
 

@@ -33,7 +33,9 @@ def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
             f"the name {name!r} must not contain a zero byte or begin with a closing brace"
         )
     has_tag = tag_of(encoded) != encoded
-    if namespace and b"}" in encoded and not has_tag:  # a node could not find the start of the name
+    # To check permissions, a node removes the braces that are added below. It does not recognize
+    # them if the name contains a closing brace, so the name would seem to be outside the namespace.
+    if namespace and b"}" in encoded and not has_tag:
         raise InvalidRequest(
             f"the name {name!r} has a closing brace, which is not allowed when the client uses a "
             "namespace (a key prefix); remove the brace"

@@ -51,7 +51,7 @@ class View(Mapping[bytes, Item]):
     client receives it. The items of a very large txn may appear one by one.
 
     If the user loses read permission or is deleted, the updates stop permanently. Every access to
-    the items then raises `PermissionDenied` or `Unauthenticated` until the view is left. In a
+    the items then raises `PermissionDenied` or `Unauthenticated` until the block ends. In a
     forked child, a view of `Client` is reloaded on its first access, and a view of `AsyncClient`
     raises `ClientClosed`.
     """
@@ -148,7 +148,7 @@ class View(Mapping[bytes, Item]):
     # --- Reading ---
 
     def _readable_items(self) -> dict[bytes, Item]:
-        """Return the items. Raise if the view is open, but was inherited or has lost access."""
+        """Return the items. An open view raises after a fork, or if its user has lost access."""
         if not self._is_closed:
             self._caller.connections.check_process()
             if isinstance(error := self._error, PermissionDenied | Unauthenticated):
@@ -178,7 +178,8 @@ class View(Mapping[bytes, Item]):
     @property
     def stale_for(self) -> float:
         """The seconds since this view last received a message from a node that updates it. Nodes
-        respond even when no key changes, so this is normally a few seconds at most.
+        respond even when no key changes, so this is normally a few seconds at most. If the view
+        spans partitions, this is the longest such time among them.
 
         While no node is reachable, the view keeps serving its cached items. The missing changes
         arrive when a node is reachable again.

@@ -1,8 +1,9 @@
 """The queue of waiting clients that locks, semaphores and elections are built on.
 
 Each client in the queue has a key, and the keys sort in order of arrival. A client that waits for a
-lock watches only the key directly ahead of its own. When that key is deleted, the client reads the
-queue again. Releasing a lock therefore wakes only one client.
+lock watches only one of the keys ahead, normally the nearest. When that key is deleted, the client
+reads the queue again. A release therefore wakes only one client, except that a writer of a
+read-write lock also wakes the readers directly behind it.
 
 That read is needed because the deleted key may have been a waiter's. A *handover* avoids the read:
 the holder of an exclusive lock rewrites its key just before the deletion. No key is ahead of a
@@ -34,7 +35,7 @@ from kvorum._types import Duration, Participant, ScanResult
 from kvorum_proto.command_pb2 import Query, Range, RangeResult
 
 RECENT_SECONDS = 2.0
-"""For this long after a non-blocking acquisition has failed, the next one starts with a read."""
+"""How long a lock is assumed to stay held after a non-blocking acquisition has failed."""
 FAILED_TRIES_MAX = 1024
 
 
@@ -73,8 +74,8 @@ class WaitQueue:
     ) -> Contender | None:
         """Join the queue, and return the entry once it holds the lock or a permit.
 
-        Call `begin` before waiting; without it, return None instead of waiting. A waiter that loses
-        its lease rejoins at the end. After a failure, the entry does not remain.
+        Call `begin` before waiting. If `begin` is None, return None instead of waiting. A waiter
+        that loses its lease rejoins at the end. After a failure, the entry's lease is revoked.
         """
         if begin is not None:
             return await self._join(ttl_ms, value, begin)
