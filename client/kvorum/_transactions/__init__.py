@@ -1,1 +1,1 @@
-"""Transactions over several partitions, coordinated by the client."""
+"""Transactions, which the client coordinates, and the pause of all writes for a backup."""

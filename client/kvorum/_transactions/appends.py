@@ -29,7 +29,7 @@ async def appends_of(caller: Caller, jobs: Iterable[NewJob], timeout: float) -> 
         # of each prefix separately. Delayed jobs have their own prefixes, so the numbers would
         # differ.
         for put in others:
-            put.shares_suffix = may_share or bool(delay_ms)
+            put.shares_suffix = may_share or bool(delay_ms)  # `_now_ms` has checked the level
         puts += [payload, *others]
     return puts
 
@@ -39,9 +39,9 @@ async def until_appended(
 ) -> None:
     """Wait until `groups` have applied the committed transaction `identity`.
 
-    With `shares_appends`, other puts can use a queue while the transaction is prepared there, so
-    the application's next job could overtake those of the transaction. Errors are ignored, because
-    the transaction has committed.
+    With `TransactionPart.shares_appends`, a group accepts other jobs for a queue while the
+    transaction is prepared. Without this wait, the application's next job could therefore overtake
+    those of the transaction. Errors are ignored, because the transaction has committed.
     """
     loop = asyncio.get_running_loop()
     for group in groups:

@@ -90,7 +90,8 @@ class Phase(enum.Enum):
     DECIDE = enum.auto()
     SETTLE = enum.auto()
     """The commit request got no response, so the client sends an abort request. If the transaction
-    has committed, the abort has no effect and the response reports the commit.
+    has committed, the abort has no effect and the response reports the commit. This phase is
+    unrelated to the `Settle` command.
     """
     CONFIRM = enum.auto()
     """The primary reported an abort, but it may have deleted an old record of the commit. The

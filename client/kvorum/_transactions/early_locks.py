@@ -2,11 +2,11 @@
 
 A read-only transaction ends by validating that the keys it read are unchanged. This always fails if
 the keys change faster than the transaction can read them. After several failures, the client
-therefore locks the keys that the previous attempt read, and then starts the next attempt.
+therefore locks the keys that the previous attempt read, and then starts the next attempt. It skips
+the locks if it has reserved the keys (see `reservation`).
 
-That attempt is still validated, so correctness does not depend on the locks. It is safe if a lock
-cannot be acquired or expires too soon. If the client crashes, the cluster releases the locks
-automatically.
+The attempt is still validated, so it stays correct if a lock cannot be acquired or expires too
+soon. If the client crashes, the cluster releases the locks automatically.
 """
 
 import asyncio

@@ -28,7 +28,7 @@ HOLD_ROUNDS = 16
 """How long a backup may pause writes, as a multiple of the measured latency of one write.
 
 Within this time, the backup must wait for running transactions, lock every group, and open a TLS
-connection and a snapshot for each group.
+connection and a snapshot for each group. `hold_seconds_for` applies a minimum and a maximum.
 """
 
 PAUSE_SECONDS = 0.002
@@ -94,8 +94,8 @@ async def lock(
 ) -> Answers:
     """Send each group its prepare request, and retry briefly while other transactions hold locks.
 
-    `hold_seconds` is how long a granted lock lasts. No retry starts after 40% of that time, so that
-    the locks that were granted first do not expire in the meantime.
+    `hold_seconds` is how long the caller expects a granted lock to last. No retry starts after 40%
+    of that time, so that the caller can still use the locks that were granted first.
     """
     loop = asyncio.get_running_loop()
     give_up_at = loop.time() + 0.4 * hold_seconds

@@ -68,15 +68,17 @@ class TransactionMethods(KeyValue):
 
         Writes are buffered and committed atomically when the `async with` block ends. An exception
         in the block discards them. The errors below are raised at the end of the block. Unless the
-        error is `UnknownOutcome`, nothing was written and the transaction can be retried;
-        `run_transaction` does that automatically.
+        error is `UnknownOutcome`, nothing was written. `run_transaction` retries automatically
+        after `Conflict`, `Locked` and `TransactionAborted`.
 
         Args:
-            protocol: `"2pc"` or `"3pc"`. With 3PC, a client that dies while committing does not
-                block others, but a commit across partitions takes one more round trip.
+            protocol: `"2pc"` or `"3pc"`, for two-phase or three-phase commit across partitions.
+                With 3PC, a client that dies while committing blocks others only briefly (0.5
+                seconds by default), but each commit keeps its keys locked for longer.
             holding: Commit only while this lock or job is held, as in `put`.
-            timeout: The deadline for each read and for the commit, in seconds. With 2PC, it also
-                limits how long a client that dies while committing blocks others.
+            timeout: The deadline for each read and for the commit, in seconds. Defaults to the
+                client's `timeout`. With 2PC, it also limits how long a client that dies while
+                committing blocks others.
 
         Returns:
             A `Transaction` to enter with `async with`.
@@ -123,7 +125,8 @@ class TransactionMethods(KeyValue):
             protocol: `"2pc"` or `"3pc"`; see `transaction`.
             attempts_max: The maximum number of attempts.
             holding: Commit only while this lock or job is held, as in `put`.
-            timeout: The deadline for all attempts together, in seconds.
+            timeout: The deadline for all attempts together, in seconds. Defaults to the client's
+                `timeout`.
 
         Returns:
             The return value of `function`.
@@ -176,7 +179,8 @@ class TransactionMethods(KeyValue):
                     async with early_locks(caller, attempted, t._timeout) as release, t:
                         result = await function(t)
                         if t._parts.has_writes:
-                            release()  # the locks belong to another id, and would block the commit
+                            # The locks have their own transaction id, and would block the commit.
+                            release()
                         return result
                 except RETRIED as error:
                     if error.__context__ is not None and is_interrupt(error):

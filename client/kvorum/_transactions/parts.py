@@ -39,7 +39,10 @@ from kvorum_proto.wire.bounds import out_of_bounds
 
 @dataclass(frozen=True, slots=True)
 class KeepingPut(Put):
-    """A put that keeps the key's lease or TTL. `ttl` applies only if it creates the key."""
+    """A put that keeps the key's lease or TTL.
+
+    `ttl` comes from an earlier increment of the key, and applies only if the put creates the key.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,16 +172,15 @@ class Parts:
         """The keys that were read with a lease or TTL, and have not been deleted since."""
         self._revisions: dict[int, int] = {}
         self._reads: dict[bytes, int] = {}
+        """The `mod_revision` of each key that was read; 0 if the key was absent."""
         self._scans: list[Scanned] = []
 
     @property
     def is_empty(self) -> bool:
-        """Whether the transaction has no reads, scans or writes."""
         return not (self.has_writes or self.has_observed)
 
     @property
     def has_writes(self) -> bool:
-        """Whether the commit changes anything."""
         return bool(self.writes or self.jobs)
 
     @property
@@ -223,7 +225,7 @@ class Parts:
         table: RoutingTable,
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
-        """Yield `pages` with the writes applied that were buffered before the iteration started.
+        """Yield `pages`, merged with the writes that were buffered before the iteration started.
 
         A `limit` of 0 means no limit. The pages are lazy, so that the commit validates only the
         items that the application has iterated over.
@@ -270,7 +272,10 @@ class Parts:
     def by_group(
         self, table: RoutingTable, appends: Iterable[wire.Put] = ()
     ) -> dict[int, TransactionPart]:
-        """Return the transaction's reads and writes for each group, ordered by group."""
+        """Return the transaction's reads and writes for each group, ordered by group.
+
+        `appends` has the puts that add `jobs`.
+        """
         parts: dict[int, TransactionPart] = {}
 
         def part_of(group: int) -> TransactionPart:
@@ -299,7 +304,8 @@ class Parts:
         for put in appends:
             part = part_of(table.group_of(put.key))
             part.writes.add(put=put)
-            part.shares_appends |= put.shares_suffix  # both need the same feature level
+            # Set `shares_appends` if the cluster supports it, which `shares_suffix` implies.
+            part.shares_appends |= put.shares_suffix
         return dict(sorted(parts.items()))
 
 

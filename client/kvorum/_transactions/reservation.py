@@ -2,7 +2,8 @@
 
 The leader of each group keeps an in-memory queue of the requests that compete for keys. A
 reservation is an entry in that queue. While a reservation is in force, the leader rejects later
-transactions and writes on the reserved keys as LOCKED.
+transactions on the reserved keys as LOCKED. It also rejects other writes to those keys, for up to
+two seconds.
 
 A reservation affects only which transaction goes first. The commit still validates the reads, which
 is what makes a transaction serializable. It is therefore safe for a reservation to expire, or to be
@@ -73,7 +74,7 @@ class Reservation:
     ) -> bool:
         """Wait to be first in the queue of `group`, and return whether that succeeded.
 
-        With `activate`, the leader also makes other commands on the keys yield.
+        With `activate`, the leader then also rejects other commands on the keys as LOCKED.
         """
         loop = asyncio.get_running_loop()
         route = self._caller.dispatcher.route(group)
@@ -87,7 +88,9 @@ class Reservation:
             try:
                 await self._caller.query(route, query, VALIDATED, deadline - loop.time())
             except Locked:
-                continue  # the leader has already delayed its response, and keeps the position
+                # The reservation stays in the queue. The leader has delayed its response, so the
+                # retry needs no pause.
+                continue
             except KvorumError:
                 return False
             self._granted.add(group)

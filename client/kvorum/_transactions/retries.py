@@ -1,7 +1,7 @@
 """Schedule the next attempt of a transaction after a conflict.
 
 The first retries wait for a random delay. Before later retries, the client reserves the
-transaction's keys: it waits in line for them, and competing writers then wait for a limited time.
+transaction's keys: it queues for them, and competing writers then wait for a limited time.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ class Retries:
 
     @property
     def may_reserve(self) -> bool:
-        """Whether the transaction will reserve its keys if it keeps conflicting."""
+        """Whether the transaction reserves its keys after at most `RANDOM_RETRIES` retries."""
         is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
@@ -97,7 +97,7 @@ class Retries:
             self._reservation = Reservation(self._caller, parts)
             self._mismatches = 0
         assert self._reservation is not None
-        self._hold_seconds = hold_seconds_for(2 * elapsed)
+        self._hold_seconds = hold_seconds_for(2 * elapsed)  # the next attempt may be slower
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _can_reuse_reservation(self, parts: Mapping[int, TransactionPart]) -> bool:
@@ -105,9 +105,10 @@ class Retries:
             return False
         if self._reservation.is_for(parts):
             return True
-        # The written keys may depend on the values read, such as "order/<counter>". Competing
-        # transactions can lock those keys briefly before they yield. Therefore, tolerate a few
-        # attempts that read the reserved keys but write other keys.
+        # The written keys may depend on the values read, such as "order/<counter>", and then differ
+        # from the reserved ones. A competing transaction can lock such a key, but only until
+        # another group rejects that transaction because of the reservation. Keep the reservation
+        # for a few attempts, because a new one would start at the end of the queue.
         self._mismatches += 1
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 

@@ -1,7 +1,7 @@
 """Send the messages of one commit phase to several groups, and collect the responses.
 
 The coordinators (`coordinator`, `three_phases`) choose the messages and interpret the responses.
-This module knows which messages are not idempotent and need a session.
+Only a prepare needs a session, because the other messages are idempotent.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Apply txns and range deletes atomically, even if one request cannot carry them.
+"""Apply the CLI's txns and range deletes atomically, even if one request cannot carry them.
 
 A txn that spans partitions or is too large runs as a transaction: the client reads the keys,
 evaluates the conditions and commits the writes of the chosen branch. It starts again if a key that
@@ -46,7 +46,7 @@ from kvorum._types import (
 
 NO_REVISION = 0
 DELETED_KEYS_MAX = 1000
-"""The largest range in several partitions that `delete_atomically` deletes."""
+"""The largest range in several partitions that `delete_atomically` deletes without `holding`."""
 
 
 async def apply_txn(client: TransactionMethods, txn: Txn, holding: Holding = None) -> TxnResult:
@@ -94,7 +94,7 @@ async def delete_atomically(
     """Delete all of `keys`, or delete nothing and return None if the caller must delete them in
     batches.
 
-    Batches cannot be fenced, so with `holding` such a range raises an error instead.
+    Batches cannot be fenced, so with `holding`, raise an error instead of returning None.
     """
     if holding is not None:
         (result,) = (await apply_txn(client, Txn(then=(keys,)), holding)).results
@@ -112,7 +112,8 @@ async def delete_atomically(
         )
     # Each of these errors guarantees that nothing was deleted, and batches may still succeed.
     with suppress(Conflict, DiskFull, InvalidRequest, Locked, PermissionDenied, TransactionAborted):
-        # Read outside of the transaction, so that a busy key causes no conflict.
+        # Read outside of the transaction, so that a busy key causes no conflict. A key that is
+        # added after this scan is not deleted.
         names = [item.key async for item in found]
         if 0 < len(names) <= DELETED_KEYS_MAX:  # an empty range is left to the caller too
             async with client.transaction() as t:

@@ -125,6 +125,8 @@ class Transaction:
     directly. Writes are buffered and committed when the `async with` block ends. After that, its
     methods raise `InvalidRequest`. A transaction that has writes but is never entered causes a
     warning when it is garbage collected.
+
+    The transaction reads each partition from a snapshot: the revision of its first read there.
     """
 
     def __init__(
@@ -460,7 +462,8 @@ class Transaction:
         Args:
             queue: A `Queue` of the same client. Its new jobs keep the order of the calls.
             value: The job's payload.
-            delay: Deliver the job no earlier than this many seconds after the commit starts.
+            delay: Deliver the job no earlier than this many seconds after the commit starts. Needs
+                feature level 8.
 
         Example::
 
@@ -569,7 +572,10 @@ class Transaction:
             completion.failure = None
 
     def _return_jobs(self, error: BaseException) -> None:
-        """Leave the jobs to their own blocks, because this transaction will never commit."""
+        """Undo `finish`, because this transaction will never commit.
+
+        The exit of each job's `with` block then deletes the job or returns it to the queue.
+        """
         while self._completions:
             completion = self._completions.pop()
             completion.transactions -= 1
@@ -601,8 +607,10 @@ class Transaction:
                 retries.close()
 
     async def _check_cause(self, error: BaseException) -> None:
-        """Validate the reads that may have caused `error`. If that fails, raise the failure for
-        `run_transaction`, or add a note to `error` for a `with` block, which cannot retry.
+        """Validate the reads that may have caused `error`.
+
+        If the validation fails under `run_transaction`, raise that failure instead of `error`. A
+        plain `with` block cannot retry, so in that case only add a note to `error`.
         """
         is_unrelated = isinstance(error, _UNRELATED_TO_READS) or is_interrupt(error)
         if is_unrelated or not self._parts.has_observed:
@@ -684,6 +692,7 @@ class Transaction:
             )
 
     async def _grant_leases(self, table: RoutingTable) -> None:
+        """Grant each put's `Lease` in the partition of its key, unless it already exists there."""
         try:
             for key, write in self._parts.writes.items():
                 if isinstance(write, Put):
