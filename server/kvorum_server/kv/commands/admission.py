@@ -1,9 +1,9 @@
 """Validation of commands before they enter the log.
 
-The leader checks every submission before it appends it. A command that exceeds a limit, uses a
-reserved key or is self-contradictory is rejected with a typed error and is never logged. The result
-depends only on the submission and Config, so it is the same on every node. Apply does not repeat
-these checks, but it is deterministic for any input.
+The leader checks every command from a client before appending it. A command that exceeds a limit,
+uses a reserved key or is self-contradictory is rejected with a typed error and is never logged. The
+checks do not read the partition's state. Apply does not repeat these checks, but it is
+deterministic for any input.
 """
 
 from collections.abc import Callable, Iterable, MutableSequence
@@ -55,15 +55,15 @@ QUERY_KEYS_MAX = 16_384
 ``transaction_keys_max`` overrides it.
 """
 VALIDATED_READS_MAX = 1 << 18
-"""The reads that a validation may list in addition to ``QUERY_KEYS_MAX``: as many as fit in the
-client library's largest request (2 MiB).
+"""The single keys that a ``validate`` query may list as read, in addition to ``QUERY_KEYS_MAX``: as
+many as fit in the client library's largest request (2 MiB).
 """
 
 RELATIONS = frozenset(Compare.Relation.values())
 
 
 class Admission:
-    """Validates client commands against a node's limits before they are appended to the log.
+    """Validates the commands for one partition.
 
     Keys that start with a zero byte are reserved for the system, and cannot be written. The
     exception is a zero byte followed by a letter, which the client library uses for locks and
@@ -176,6 +176,7 @@ class Admission:
                 )
         if put.sequential and (put.ignore_value or put.ignore_lease):
             raise _invalid("a sequential put creates a new key; omit ignore_value and ignore_lease")
+        # Without a tag, the whole key is hashed, so the suffix would change its partition.
         if put.sequential and self._tokens is not None and tag_of(key) == key:
             raise _invalid(
                 "the key of a sequential put must contain a hash tag such as {tag}, which "
@@ -394,7 +395,7 @@ def count_txn(
     txn: Txn | TxnRequest, config: Config, count: int = 0, used: int = 0, depth: int = 1
 ) -> int:
     """Return `count` plus the compares and operations in `txn` and its nested txns. Raise Rejection
-    as soon as they exceed a limit.
+    as soon as they exceed a limit. Only the recursive calls pass `count`, `used` and `depth`.
     """
     limit = config.transaction_operations_max
     _at_most(config.transaction_depth_max, "transaction_depth_max", depth, "nested levels")

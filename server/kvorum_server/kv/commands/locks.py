@@ -4,9 +4,10 @@ A prepared transaction holds an *exclusive* lock on every key that it will write
 on every key and range that it has read. A sequential put locks every key that it may create. Its
 suffix is assigned only at the commit, so it can share that lock with other sequential puts.
 
-Locks block not only other transactions, but also plain puts and gets. A conflicting request is
-rejected as LOCKED instead of waiting, so deadlocks are impossible. If a lease expires, the deletion
-of its locked keys is postponed until they are unlocked.
+Locks block not only other transactions, but also plain puts and gets. A conflicting command is
+rejected as LOCKED instead of waiting, so deadlocks are impossible. A query holds no locks, and may
+wait briefly (see ``replica/reads.py``). If a lease expires, the deletion of its locked keys is
+postponed until they are unlocked.
 """
 
 from collections.abc import Iterator
@@ -18,7 +19,9 @@ from kvorum_server.kv.versions.mvcc import Versions
 from kvorum_server.types import TO_THE_END
 
 NOW = 1 << 64
-"""The `asked_at` of a first attempt. It is later than any log time, so every write lock counts."""
+"""The ``Query.asked_at`` of a first attempt (see ``LockTable.may_read``). It is later than any log
+time, so every write lock counts.
+"""
 
 
 class AppendLock(NamedTuple):
@@ -27,6 +30,7 @@ class AppendLock(NamedTuple):
     transaction: bytes
     prefix: bytes
     first_suffix: int
+    """The lowest suffix that the puts may get: the next revision at the time of the prepare."""
     is_shared: bool
     """Whether other sequential puts may use the prefix while the lock is held."""
 
@@ -35,8 +39,8 @@ class LockTable:
     """The key locks that transactions hold in one group, by transaction id.
 
     The table is rebuilt from the rows of prepared transactions after a restart or snapshot. It is
-    small, because a transaction holds its locks for only two round trips, so range checks scan the
-    locks linearly. Without transactions, the only cost is checking that ``held`` is empty.
+    small, because a transaction normally holds its locks for only two round trips, so range checks
+    scan the locks linearly. Without transactions, the only cost is checking that ``held`` is empty.
 
     >>> from kvorum_proto.command_pb2 import Put, RangeRead
     >>> from kvorum_server.config import Config
@@ -96,7 +100,6 @@ class LockTable:
             self._scans.append((number, b"", TO_THE_END))
 
     def remove(self, number: bytes) -> None:
-        """Release all locks of a transaction."""
         part = self.held.pop(number)
         del self._since[number]
         for key in _written_keys(part):
@@ -130,8 +133,9 @@ class LockTable:
     def may_write(self, key: bytes, is_append: bool = False) -> bool:
         """Return whether `key` is free of all locks, including those on ranges.
 
-        Keys that do not exist can be locked too, which prevents phantom reads. With `is_append`,
-        shared locks of sequential puts do not count.
+        Keys that do not exist can be locked too, which prevents phantom reads. `is_append` means
+        that the write is a sequential put, which the shared locks of other sequential puts do not
+        block.
         """
         return (
             key not in self._writers
@@ -196,22 +200,18 @@ class LockTable:
     # --- Checks ---
 
     def check_read(self, key: bytes, asked_at: int = NOW) -> None:
-        """Raise a LOCKED error if a transaction's write lock blocks reading `key`."""
         if not self.may_read(key, asked_at):
             raise locked()
 
     def check_write(self, key: bytes, is_append: bool = False) -> None:
-        """Raise a LOCKED error if a transaction has locked `key`."""
         if not self.may_write(key, is_append):
             raise locked()
 
     def check_read_range(self, start: bytes, range_end: bytes) -> None:
-        """Raise a LOCKED error if a transaction has write-locked a key in the range."""
         if not self.may_read_range(start, range_end):
             raise locked()
 
     def check_write_range(self, start: bytes, range_end: bytes, is_append: bool = False) -> None:
-        """Raise a LOCKED error if a transaction has locked any key in the range."""
         if not self.may_write_range(start, range_end, is_append):
             raise locked()
 

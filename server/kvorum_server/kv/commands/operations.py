@@ -2,7 +2,7 @@
 
 Each operation fills in a Result, or raises Rejection before it has changed anything. Inside a txn,
 an operation may also raise after a change, because the txn is then rolled back. The revision in a
-result is the group's revision after the command; all writes of a txn share one revision.
+result includes the command's writes up to that operation; all writes of a txn share one revision.
 """
 
 import re
@@ -148,7 +148,8 @@ class Operations:
         response = result.delete_range
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
-        # Previous values must be in the result, so their keys are listed below instead.
+        # A sweep only counts the keys. A delete that returns previous values must list them, which
+        # the code below does.
         if budget.sweep_keys_left and delete.atomic and delete.range_end and not delete.previous:
             response.deleted = self._sweep.delete_range(delete, budget)
             response.revision = versions.revision_so_far
@@ -229,12 +230,11 @@ class Operations:
     # --- Leases ---
 
     def lease_grant(self, grant: LeaseGrant, result: Result, _: Budget) -> None:
-        """Create a lease. Raises LEASE_EXISTS if the id is in use."""
         result.lease_grant.lease = self._leases.grant(grant.lease, grant.ttl_ms)
         result.lease_grant.ttl_ms = grant.ttl_ms
 
     def lease_keep_alive(self, renewal: LeaseKeepAlive, result: Result, _: Budget) -> None:
-        """Renew leases. A lease that is missing or being deleted gets a TTL of 0, not an error."""
+        """Renew leases. A lease that cannot be renewed gets a TTL of 0, not an error."""
         response = result.lease_keep_alive
         response.SetInParent()
         response.ttl_ms.extend([self._leases.renew(lease) for lease in renewal.leases[:]])
@@ -242,8 +242,8 @@ class Operations:
     def lease_revoke(
         self, revoke: LeaseRevoke, result: Result, budget: Budget, *, whole: bool = False
     ) -> None:
-        """Revoke a lease and delete its keys. With `whole`, raise RANGE_TOO_LARGE unless `budget`
-        covers all of them.
+        """Revoke a lease and delete its keys. A txn passes `whole`, because it cannot leave keys
+        for later: RANGE_TOO_LARGE is then raised unless `budget` covers all keys.
         """
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
@@ -353,7 +353,9 @@ class Operations:
 
 
 def check_revision(versions: Versions, revision: int, rejects_hidden: bool = False) -> None:
-    """Raise Rejection if `revision` is negative, in the future or compacted."""
+    """Raise Rejection if `revision` is negative, in the future or compacted. With `rejects_hidden`,
+    a hidden revision counts as compacted.
+    """
     if revision < 0:
         raise Rejection(
             ErrorCode.INVALID_REQUEST,

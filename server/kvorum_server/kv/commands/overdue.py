@@ -6,6 +6,9 @@ of their deadlines, which takes minutes if a million are overdue. A request does
 * Before a command runs, its overdue keys are deleted in a revision of their own.
 * A query cannot write. It is rejected with BUSY, and the leader proposes the keys' expiry.
 
+A locked key stays until it is unlocked. Stale reads, and reads while the disk is full, are not
+rejected and may return an overdue key.
+
 Requests for ranges do not expire keys, because the work would be unbounded. Granted leases are
 exempt too: only the leader knows whether a sweep has postponed their expiry.
 """
@@ -29,8 +32,8 @@ class OverdueKeys:
         self._leases = leases
         self._locks = locks
         self._awaited: dict[int, None] = {}
-        """The overdue leases that have blocked a query. They do not affect how entries are
-        applied.
+        """The leases whose expiry the leader should propose next. They do not affect how entries
+        are applied.
         """
 
     def expire(self, command: Submission) -> int:
@@ -69,12 +72,11 @@ class OverdueKeys:
             raise rejection
 
     def add_awaited(self, lease: int) -> None:
-        """Record that a query waits for the expiry of `lease`."""
         if len(self._awaited) < self._leases.due_max:  # otherwise a retry adds the lease
             self._awaited[lease] = None
 
     def take_awaited(self) -> list[int]:
-        """Return and forget the leases that have blocked queries. A retry adds its leases again."""
+        """Return and forget the awaited leases. The retry of a query adds its leases again."""
         awaited, self._awaited = list(self._awaited), {}
         return awaited
 

@@ -3,10 +3,10 @@
 A delete needs space before it frees any, because it adds rows to the history. Such a row normally
 points to the event that wrote the value. If that event is compacted, the row holds a copy of the
 value instead. On a full disk, deletes therefore run in *steps*. After each step, the leader pauses
-deletes, compacts the history and waits for the cleanup. The copies are normally deleted before the
-engine flushes them to the disk.
+deletes, compacts the history and waits until ``Cleaner`` has deleted the compacted rows. The copies
+are normally deleted before the engine flushes them to the disk.
 
-This module only decides which commands enter the log. It never affects how they are applied.
+This module never affects how a command in the log is applied.
 """
 
 from collections.abc import Iterable, Iterator
@@ -28,7 +28,7 @@ from kvorum_server.kv.versions.mvcc import Versions
 QUEUE_PREFIX = b"\x00queue\x00"
 """The prefix of the keys of the client library's work queues."""
 MOVED_BYTES_MAX = 1024
-"""The largest value in a txn that moves a job. It has room for the job's last error."""
+"""The largest value that ``_is_move`` accepts. It is enough for a job's last error message."""
 
 FREEING_COMMANDS = frozenset(
     {
@@ -53,7 +53,7 @@ or manage the sessions that a client needs to delete keys.
 """
 
 STEP_BYTES_MIN = MIB
-"""Deletes that add less than this never cause a compaction."""
+"""A step may add an eighth of the replica's spare disk space to the history, but at least this."""
 
 DELETING_COMMANDS = frozenset({"delete", "delete_range", "lease_revoke", "txn", "prepare"})
 
@@ -157,7 +157,9 @@ def atomic_ranges(command: Submission | Operation) -> Iterator[DeleteRange]:
 
 
 class DeletePacing:
-    """Tracks the current step of one replica. Followers use it only to time their checkpoints."""
+    """Tracks the current step of one replica. Only the leader rejects deletes, but followers also
+    adapt their checkpoints, cleanup and reads to a full disk.
+    """
 
     def __init__(self, versions: Versions, cleaner: Cleaner, config: Config) -> None:
         self._keys_max = config.range_keys_max
@@ -171,11 +173,12 @@ class DeletePacing:
         """The revision up to which the history must be deleted before the next step, or 0."""
 
     def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
         self._keys_max = config.range_keys_max
 
     def update(self, spare_bytes: int | None) -> None:
-        """Start or end a pause. `spare_bytes` is the usable space of a full disk, else None."""
+        """Start or end a pause. `spare_bytes` is this replica's share of the space that remains on
+        a full disk, or None if deletes need not run in steps.
+        """
         self._step_bytes = 0 if spare_bytes is None else max(STEP_BYTES_MIN, spare_bytes // 8)
         self._cleaner.copy_bytes_max = self._step_bytes
         if spare_bytes is None:
@@ -202,7 +205,8 @@ class DeletePacing:
         if not self._step_bytes:
             return None
         deletes = submission.WhichOneof("command") in DELETING_COMMANDS
-        # A decision with writes can only delete, because `needs_space` rejects other writes.
+        # The writes of a `decide` command can only be deletes, because `needs_space` rejects other
+        # writes.
         may_delete = deletes or bool(submission.decide.part.writes)
         if self.is_paused and may_delete:
             return PAUSED

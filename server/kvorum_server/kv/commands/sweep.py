@@ -36,7 +36,7 @@ STEPS_MAX: Final = 100
 KEYS_MAX: Final = 100_000
 """The limits of one sweep, in steps and in keys. See ``sweep_keys_max``."""
 BYTES_PER_KEY: Final = 128
-"""The bytes of a large value that count as one key towards the limit."""
+"""A large value in a scanned row counts as one key per this many bytes (see ``key_weight``)."""
 
 DELETE_STEP_BYTES: Final = 8 * MIB
 """One step of a range deletion ends after values of this size, because it may copy them into the
@@ -44,13 +44,14 @@ history. Replicas must agree on the limit, so it cannot change.
 """
 
 OLD_BYTES_MAX: Final = 32 * MIB
-"""The limit on the large values from below feature level 6 that one atomic delete may read. A
-command that exceeds it is rejected.
+"""The limit on the large values from below feature level 6 that one atomic delete may read. Unlike
+newer ones, such a value must be read to be deleted (see ``large_values``).
 """
 
 
 def sweep_keys_max(config: Config) -> int:
-    """Return how many keys one command may delete atomically, or compare.
+    """Return how many keys one command may delete atomically. The same limit applies to the keys
+    that a txn compares.
 
     >>> sweep_keys_max(Config()), sweep_keys_max(Config(range_keys_max=2))
     (100000, 200)
@@ -68,7 +69,6 @@ def key_weight(version: bytes) -> int:
 
 
 def too_large() -> Rejection:
-    """Return the rejection of an atomic range deletion that exceeds its limit."""
     return Rejection(
         ErrorCode.RANGE_TOO_LARGE,
         "the range is too large to be deleted atomically; delete it in parts",
@@ -275,7 +275,6 @@ class Sweep:
         return keys
 
     def store(self) -> None:
-        """Write the remaining work to its row."""
         if self.pending:
             batch = CommandBatch(submissions=self.pending)
             self._overlay.put(self._key, batch.SerializeToString(deterministic=True))

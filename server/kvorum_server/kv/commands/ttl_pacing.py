@@ -1,10 +1,10 @@
 """Slows down the writers of new keys with a TTL while expiry lags.
 
-Each new key adds to the *debt* of an account, and an account with too much debt gets BUSY. Two
-expired keys cancel the debt of one new key, so the backlog shrinks. Accounts share this credit
-equally, so a bulk writer does not delay a client that writes a few keys. A connection has one
-account for commands with one new key and one for larger commands, so that neither kind can starve
-the other.
+Each new key adds to the *debt* of an account, which belongs to the writer's connection. Commands
+that would add to an account with too much debt get BUSY. Two expired keys cancel the debt of one
+new key, so the backlog shrinks. Accounts share this credit equally, so a bulk writer does not delay
+a client that writes a few keys. A connection has one account for commands with one new key and one
+for larger commands, so that neither kind can starve the other.
 
 A cross-partition transaction cannot wait, because it holds locks in other partitions. All such
 transactions share one account, whose debt makes the leader expire more keys at a time. This slows
@@ -28,7 +28,7 @@ EXPIRY_STEPS_MAX: Final = 4
 """The most expiry commands in flight. Each one delays the commands that follow it."""
 
 TRANSACTIONS: Final = (0, True)
-"""The account of cross-partition transactions. No client has connection 0."""
+"""The account of cross-partition transactions (see ``_debts``). No client has connection 0."""
 
 SLOW_DOWN: Final = Error(
     code=BUSY,
@@ -64,7 +64,9 @@ class TtlPacing:
         return min(EXPIRY_STEPS_MAX, 1 + int(self._debts.get(TRANSACTIONS, 0.0) / self._debt_max))
 
     def update(self, lag_ms: int, due: int, due_max: int) -> None:
-        """Start or stop pacing. `due` leases expire next, and `due_max` fill one command."""
+        """Start or stop pacing. `lag_ms` is how late the most overdue lease is. The leader is about
+        to expire `due` leases, and one command expires at most `due_max`.
+        """
         if lag_ms >= LAG_MS_MAX and due >= due_max:
             self._debt_max = due_max / EXPIRED_PER_NEW_KEY
         elif self.is_active:

@@ -48,7 +48,8 @@ class TxnExecution:
     All compares and operations share these limits:
 
     * ``range_keys_max`` limits the keys that are compared or deleted. From feature level 6,
-      compares and atomic range deletions each have the higher limit of a sweep.
+      compares and atomic range deletions each have the higher limit ``sweep_keys_max``, unless the
+      deletion returns previous values.
     * ``scan_page_keys_max`` and ``scan_page_bytes_max`` limit the returned items.
 
     A range read that reaches a limit returns a partial result and a key to continue from. If an
@@ -70,6 +71,7 @@ class TxnExecution:
     ) -> None:
         self._level = level
         self._compared = self._compared_weight = 0
+        """The number of keys in compared ranges so far, and their total ``key_weight``."""
         self._has_unnamed_keys = False
         """Whether the txn has changed keys that it does not name. See ``_check_put``."""
         self._versions = versions
