@@ -1,4 +1,6 @@
-"""Orders the leases in memory by deadline, without work that grows with their number."""
+"""Orders the leases in memory by deadline. The heap is cleaned in steps, so that a large number of
+leases does not stall the node.
+"""
 
 from heapq import heapify, heappop, heappush
 from typing import Final
@@ -13,8 +15,8 @@ class DeadlineHeap:
     """A heap of (deadline, lease id) that has at least one entry for each of `leases`.
 
     An entry may be earlier than its lease's deadline, and duplicates and the entries of deleted
-    leases accumulate. ``clean`` drops them in steps: it starts a new heap and moves the valid
-    entries there. Until it has finished, both heaps are searched.
+    leases accumulate. ``clean`` drops them: it starts a new heap and moves the valid entries there.
+    Until it has finished, both heaps are searched.
     """
 
     __slots__ = ("_excess_max", "_heap", "_leases", "_moved", "_old")
@@ -24,6 +26,7 @@ class DeadlineHeap:
         self._heap = [(lease.deadline, identity) for identity, lease in leases.items()]
         heapify(self._heap)
         self._old: list[tuple[int, int]] = []
+        """The previous heap while it is being cleaned, and otherwise empty."""
         self._moved: set[int] = set()
         """The leases whose entry in `_old` has been moved, so that duplicates are dropped."""
         self._excess_max = 0
@@ -48,7 +51,9 @@ class DeadlineHeap:
         return heappop(heap)[1]
 
     def clean(self, count: int) -> None:
-        """Examine up to `count` entries, if more than half of all entries were useless."""
+        """Move or drop up to `count` entries of the old heap. A new cleaning starts when the heap
+        has more than two entries per lease, plus ``SLACK``.
+        """
         if not self._old:
             self._moved.clear()
             self._excess_max = 0

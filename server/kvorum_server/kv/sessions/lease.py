@@ -46,7 +46,7 @@ ID_OFFSET_BITS = 36
 """The low bits of a generated lease id that do not depend on the partition."""
 
 HEAP_POPS_MAX = 4096
-"""The deadline heap entries that one search for expired leases, or one cleaning, examines."""
+"""The most heap entries that one call of ``due`` examines, and the base size of a cleaning step."""
 
 TIMESTAMP_INTERVAL_MS = 3000
 """How often an idle group with leases appends a log entry that records the time.
@@ -81,8 +81,9 @@ def id_offset_of(group: int, level: int) -> int:
     # both be revoked.
     if level < DISTINCT_IDS_LEVEL:
         return 0
-    # Ids must stay below 2**53, up to which JSON parsers represent integers exactly. The first
-    # 1,024 partitions are 64 steps apart, and further partitions use the steps between them.
+    # Ids must stay below 2**53, up to which JSON parsers represent integers exactly. In units of
+    # 2**ID_OFFSET_BITS, the first 1,024 partitions get the offsets 0, 64, 128 and so on. The next
+    # 1,024 get 1, 65, 129 and so on.
     step, position = divmod(group - 1, 1024)
     if level < MANY_PARTITIONS_LEVEL:
         step = 0
@@ -96,7 +97,7 @@ class LeaseTable:
     delete changes the lease of a key.
 
     The attached keys are listed only in the storage engine; memory holds their count. From
-    feature level 7, new private leases are not in memory at all (see ``TtlIndex``).
+    feature level 7, new private leases are *indexed*: they are only on disk (see ``TtlIndex``).
 
     >>> from tests.kit.memory_engine import MemoryEngine
     >>> leases = LeaseTable(1, Overlay(MemoryEngine()), Config())
@@ -148,11 +149,13 @@ class LeaseTable:
         self._leases_max = config.leases_max
         self._keys_max = config.lease_keys_max
         self.due_max = min(config.range_keys_max, STEP_KEYS_MAX)
-        """The maximum number of leases in one expiry."""
+        """The maximum number of leases in one expiry command."""
         self.lag_ms = 0
         """On the leader: how late the most overdue lease was at the last call of ``due``."""
         self.enforces_ttls = False
-        """Whether the current entry has ``OVERDUE_KEYS_LEVEL``."""
+        """Whether the current entry treats a key as expired once its TTL has passed, even before
+        the leader proposes the expiry (see ``commands/overdue.py``).
+        """
         self.stamp = 0
         """The log time of the entry being applied."""
         self.user = 0
@@ -162,7 +165,9 @@ class LeaseTable:
         self.stalled_until = 0
         """On the leader: the last log time at which a sweep delayed the following entries."""
         self._postponed: dict[int, int] = {}
-        """The earliest expiry of each lease whose grant was delayed. Only ``due`` uses it."""
+        """The earliest expiry of each lease whose grant a sweep has delayed. It is not replicated,
+        and affects only ``due``.
+        """
         self._reserved_keys: dict[int, int] = {}
         """The number of keys that prepared transactions will attach, by lease."""
         self._reserved_ttls: dict[int, int] = {}
@@ -189,7 +194,6 @@ class LeaseTable:
         self._heap = DeadlineHeap(self._leases)
 
     def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
         self._leases_max = config.leases_max
         self._keys_max = config.lease_keys_max
         self.due_max = min(config.range_keys_max, STEP_KEYS_MAX)
@@ -223,7 +227,6 @@ class LeaseTable:
         return 0 if row is None else int(STAMP.unpack(row)[0])
 
     def users(self) -> set[int]:
-        """Return the users that own a lease."""
         return {*self.owners.by_user, *self._ttls.counts} - {0}
 
     def owned_by(self, users: set[int]) -> Iterator[tuple[int, int]]:
@@ -263,7 +266,7 @@ class LeaseTable:
                 self._overlay.delete(key)
             else:
                 self._overlay.put(key, lease_row(lease))
-        # Cleaning must outpace the entries that the changes have added.
+        # Examine several heap entries per changed lease, so that cleaning outpaces the pushes.
         self._heap.clean(HEAP_POPS_MAX + 4 * len(self._changed))
         self._changed.clear()
         self._indexed_keys.clear()
@@ -306,7 +309,9 @@ class LeaseTable:
         return self.create(identity, ttl_ms, self.user, is_private=is_private)
 
     def check_capacity(self, replaced: int, *, is_private: bool = True) -> None:
-        """Raise Rejection if the group or the user cannot have another lease."""
+        """Raise Rejection if the group or the user cannot have another lease. `replaced` is as in
+        ``grant``.
+        """
         if not (is_private and self.indexes_ttls) and self.counted >= self._leases_max:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
@@ -347,7 +352,9 @@ class LeaseTable:
         return identity
 
     def reserve(self, put: Put, owner: int, change: int) -> None:
-        """Start (`change` is 1) or stop (-1) counting a prepared `put` against the limits."""
+        """Start (`change` is 1) or stop (-1) counting the `put` of a prepared transaction against
+        the limits on leases, so that its commit cannot fail.
+        """
         if put.lease or put.ttl_ms:
             counts = self._reserved_keys if put.lease else self._reserved_ttls
             lease_or_owner = put.lease or owner
@@ -362,7 +369,8 @@ class LeaseTable:
     def _choose(self) -> int:
         """Return an unused lease id, derived from the log entry's index and a counter.
 
-        No earlier lease had this id, unless a client chose it.
+        An earlier lease can have had this id only if a client chose it, or if an earlier entry used
+        more than its ``2**POSITION_BITS`` ids.
         """
         while self._is_taken(self._next_identity):
             self._next_identity += 1
@@ -434,8 +442,8 @@ class LeaseTable:
             )
 
     def move(self, escaped: bytes, source: int, target: int) -> LeaseState | None:
-        """Move a key from the lease `source` to the lease `target`; 0 means no lease. Return the
-        state that `source` had.
+        """Move the key `escaped` from the lease `source` to the lease `target`; 0 means no lease.
+        Return the state that `source` had.
         """
         left: LeaseState | None = None
         if source:

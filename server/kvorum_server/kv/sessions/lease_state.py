@@ -15,6 +15,7 @@ class LeaseState(NamedTuple):
     is_private: bool
     """Whether the server created the lease for a put with a TTL. It is deleted with that key."""
     keys: int
+    """The number of attached keys. It is not stored in the lease's row."""
     owner: int = 0
     """The user that granted the lease, or else the first that renewed it; 0 if there is none."""
     is_indexed: bool = False
@@ -22,7 +23,6 @@ class LeaseState(NamedTuple):
 
 
 def lease_row(lease: LeaseState) -> bytes:
-    """Return the stored form of `lease`."""
     row = LEASE_ROW.pack(lease.ttl_ms, lease.deadline, lease.is_ending, lease.is_private)
     return row + encoded_owner(lease.owner)
 

@@ -30,7 +30,6 @@ class Owners:
             self.by_user.setdefault(target, set()).add(identity)
 
     def count(self, user: int) -> int:
-        """Return the number of ids that `user` owns."""
         return len(self.by_user.get(user, ()))
 
     def owned_by(self, users: Iterable[int]) -> Iterator[tuple[int, int]]:

@@ -27,8 +27,11 @@ class RenewalForecast:
         self._may_end: set[int] = set()
         """The leases that an added entry may revoke or expire."""
         self._may_start: set[int] = set()
-        """The ids in grants. 0 stands for generated ids."""
+        """The ids of the leases that an added entry may grant. 0 stands for any generated id."""
         self._first_generated = (applied_index + 1) << POSITION_BITS
+        """The first lease id that the unapplied entries can generate, without the partition's
+        offset.
+        """
 
     def add_entry(self, stamp: int, commands: Sequence[Submission]) -> list[bytes]:
         """Return the encoded result of each command, or b"" if it is not certain."""

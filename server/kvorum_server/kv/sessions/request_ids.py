@@ -2,7 +2,7 @@
 
 Sessions suit long-lived clients. A client that sends a single request, in any language and through
 any node, attaches a ``RequestId`` instead. The group stores the id with the result, including
-errors. Only LOCKED is not stored, because the client should retry it.
+errors. Only LOCKED is not stored, because a retry must then run the command again.
 
 Log time is divided into periods of ``request_id_retention_ms``. An id is looked up in the current
 and the previous period, so it is retained for between one and two periods. Applying a log entry
@@ -183,9 +183,7 @@ class RequestIds:
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
-        """Store `result`, so that a retry of `request` gets the same result. A LOCKED error is not
-        stored, because the retry must run the command again.
-        """
+        """Store `result` for the retries of `request`, unless it is a LOCKED error."""
         if Result.FromString(result).error.code == ErrorCode.LOCKED:
             return
         key = self._row_key(self._period, _name(request, user))
@@ -194,7 +192,6 @@ class RequestIds:
         self._bytes += self._size(key, row)
 
     def finish_entry(self) -> None:
-        """Store the total size if the entry has changed it."""
         if self._bytes != self._written:
             self._overlay.put(self._prefix, REQUEST_BYTES.pack(self._bytes))
             self._written = self._bytes

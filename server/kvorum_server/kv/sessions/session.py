@@ -97,6 +97,7 @@ class Session:
         """
         self.last_index = 0
         self.last_stamp = 0
+        """The log time of the last entry that used the session. ``last_index`` is its index."""
         self.acknowledged_below = 1
         self.results: dict[int, bytes] = {}
         self.result_bytes = 0
@@ -135,8 +136,8 @@ class Session:
 class SessionTable:
     """A group's sessions. A session is not tied to a connection or node.
 
-    Call ``begin_entry`` and ``finish_entry`` around each entry, and ``check_sequence`` and ``keep``
-    around each command.
+    Call ``begin_entry`` and ``finish_entry`` around each entry, and ``check_sequence`` and
+    ``Session.keep`` around each command.
     """
 
     __slots__ = (
@@ -179,7 +180,6 @@ class SessionTable:
         return len(self._sessions)
 
     def set_limits(self, config: Config, stored: StoredLimits) -> None:
-        """Switch to raised limits."""
         self._idle_ms = config.session_idle_ms
         self._window = config.session_window
         self._bytes_max = config.session_bytes_max
@@ -245,7 +245,9 @@ class SessionTable:
         return None
 
     def open(self, position: int, limits: UserLimits) -> int | bytes:
-        """Open a session and return its id, or an encoded error."""
+        """Open a session and return its id, or an encoded error. `position` is the index of the
+        command within its entry, and `limits` are those of its user.
+        """
         if position >= POSITIONS_MAX:
             return NO_POSITION
         exceeded = exceeded_limit(

@@ -1,7 +1,7 @@
 """The private leases of keys with a TTL, stored on disk by id, by deadline and by owner.
 
-Memory holds only a count for each user, so neither the memory use nor the time of a restart grows
-with the number of these keys.
+These *indexed* leases exist from feature level 7. Memory holds only a count for each user, so
+neither the memory use nor the time of a restart grows with the number of these keys.
 """
 
 from collections.abc import Iterator
@@ -46,7 +46,7 @@ class TtlIndex:
         self._stored: dict[int, LeaseState | None] = {}
         """The state of each changed lease before the entry."""
         self._loaded: dict[int, LeaseState] = {}
-        """The stored leases that the current or next entry will end."""
+        """The leases that ``load`` has cached."""
         self._first = self._deadline_prefix
         """No deadline row has a lower key. Scans start here, to skip the engine's tombstones."""
         self._first_exists = False
@@ -163,7 +163,6 @@ class TtlIndex:
             yield LEASE_ID.unpack_from(key, PREFIX_BYTES)[0], lease_in(row, 1, is_indexed=True)
 
     def owned_by(self, user: int) -> Iterator[int]:
-        """Yield the leases of `user`."""
         for key, _ in self._owner_rows(user):
             yield _second(key)
 
