@@ -23,11 +23,10 @@ class Backlog:
         self._by_group: dict[GroupId, dict[bytes, None]] = {}
 
     def add(self, number: bytes, group: GroupId) -> None:
-        """Record that a transaction waits for `group`. A known one keeps its position."""
+        """Record that a transaction waits for `group`. A repeated call keeps the order."""
         self._by_group.setdefault(group, {})[number] = None
 
     def discard(self, number: bytes, group: GroupId) -> None:
-        """Record that a transaction does not wait for `group`."""
         waiting = self._by_group.get(group)
         if waiting is not None:
             waiting.pop(number, None)

@@ -1,9 +1,11 @@
-"""Transaction outcome records, kept by the group that decided the transaction.
+"""The records of transaction outcomes. The group that decided a transaction keeps one, and in
+three-phase commit the other participants do too.
 
-A record lists the participants that have not finished. Once all have finished, the record is
-*completed*, and remains so that the outcome can still be queried. After
-``transaction_outcome_retention_ms``, the leader proposes to delete completed records, oldest first.
-The outcome in a record never changes, and a record with unfinished participants is never deleted.
+The deciding group's record lists the participants that have not finished. Once all have finished,
+the record is *completed*, and remains so that the outcome can still be queried. A completed record
+expires ``transaction_outcome_retention_ms`` after the transaction's ``not_after``, and the leader
+then proposes to delete it. The outcome in a record never changes, and a record with unfinished
+participants is never deleted.
 """
 
 from collections.abc import Container, Iterator
@@ -68,8 +70,8 @@ class Decisions:
             for group in decision.participants:
                 self._backlog.add(number, group)
         self._oldest_completed = 0
-        """A lower bound on the ``not_after`` of the completed records, which saves the leader
-        searches for expired ones. It differs between replicas.
+        """A lower bound on the ``not_after`` of the completed records, so that the leader need not
+        search for expired ones at every tick. It differs between replicas.
         """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
@@ -122,7 +124,6 @@ class Decisions:
 
     def forgettable(self, log_time: int) -> Forget | None:
         """Return the command that deletes expired transaction outcomes, or None if none is due."""
-        # A record expires one retention period after the commit deadline of its transaction.
         before = log_time - self.retention_ms
         if before < self._oldest_completed + min(FORGET_STEP_MS, self.retention_ms):
             return None

@@ -46,6 +46,7 @@ class Footprint(NamedTuple):
     reads: KeySet
     writes: KeySet
     is_backup: bool = False
+    """Whether the request is a backup's read lock on all keys."""
 
     def conflicts_with(self, other: "Footprint") -> bool:
         """Return whether either request writes a key that the other reads or writes."""
@@ -64,7 +65,6 @@ class Footprint(NamedTuple):
 
 
 def footprint_of_range(start: bytes, range_end: bytes) -> Footprint:
-    """Return the read and write sets of a range query."""
     return Footprint(key_set([(start, range_end)]), key_set(()))
 
 
@@ -98,7 +98,7 @@ def footprint_of_write(submission: Submission) -> Footprint:
 
 
 def footprint_of_command(submission: Submission) -> Footprint | None:
-    """Return the keys that a command reads and writes, or None if it cannot conflict on keys."""
+    """Return the keys of a prepare, a decide or a plain write, and None for other commands."""
     arm = submission.WhichOneof("command")
     if arm == "prepare":
         return footprint_of_part(submission.prepare.part)

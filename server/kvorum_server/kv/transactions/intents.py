@@ -97,9 +97,8 @@ class Intents:
         return 0 if present is None else lease_of(present)
 
     def check_leases(self, part: TransactionPart) -> None:
-        """Raise a LOCKED error if a transaction reads or increments a key that is about to be
-        deleted, because the key's lease has expired or was revoked. The client can retry the
-        transaction after the deletion.
+        """Raise LOCKED if the transaction reads a key, or writes one and keeps its lease, and that
+        lease has expired or was revoked. The client can retry after the key is deleted.
         """
         if not self._leases:
             return

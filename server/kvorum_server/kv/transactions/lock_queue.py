@@ -7,8 +7,8 @@ with two kinds of entries: reservations and waiters.
 A *reservation* is a request for priority on a set of keys. A backup makes one, and so does a
 transaction that has failed several times. It is identified by an id called a *ticket*. At first a
 reservation delays only later reservations. The client *activates* it once the client is first in
-the queues of all groups that it needs. From then on, new locks and writes on its keys must wait
-too.
+the queues of all groups that it needs. From then on, conflicting new locks must wait too, and so
+must writes to the keys that the reservation reads.
 
 A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
 the keys that the request reads and writes. The next reservation of those keys must wait for the
@@ -25,7 +25,8 @@ was rejected:
 The queue is advisory and exists only in memory. Losing it affects fairness but never correctness,
 because only locks and validation decide what commits. Replicas never consult the queue to compute
 the result of a log entry. Instead, the leader sets ``Submission.must_yield`` on a command that must
-wait, before it appends the command to the log.
+wait, before it appends the command to the log. The command then *yields*: it is rejected with
+LOCKED.
 
 All times are log times. Below feature level 5, there are no reservations, and only rejected reads
 become waiters.
@@ -64,8 +65,8 @@ them exceed the default timeout of five seconds.
 ENTRIES_MAX = 2048
 
 KEY_BYTES_MAX = 4 * MIB
-"""The limit on the keys of all entries. A waiter that does not fit is not queued, but its client
-can still retry. A reservation that does not fit is rejected.
+"""The limit on the total size of the keys of all entries. A waiter that does not fit is not queued,
+but its client can still retry. A reservation that does not fit is rejected.
 """
 
 PRUNE_INTERVAL_MS = 100
@@ -95,21 +96,25 @@ class QueueEntry:
     """Whether another entry of the queue has blocked the request."""
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
-    """The id of the waiter's latest attempt, whose commit removes this entry, or empty."""
+    """The id of the transaction that the waiter last tried to prepare, or empty. The commit of that
+    transaction removes this entry.
+    """
 
     # Reservations only.
     first_rank: int = 0
-    """The rank before activation. It is 0 until no older reservation conflicts with this one."""
+    """The rank that decides which entries this reservation waits for until it is activated. Unlike
+    ``rank``, it delays no command. It is 0 while an older reservation conflicts with this one.
+    """
     activated_at: int = 0
     barrier: int | None = None
     """The last log index when this entry reached the front of the queue, or None while it is not
     there. The log must be applied up to this index before an activated reservation proceeds.
     """
     is_released: bool = False
+    """Whether the reservation was cancelled, or its transaction has committed."""
 
     @property
     def is_reservation(self) -> bool:
-        """Whether this is a reservation rather than a waiter."""
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
@@ -149,17 +154,17 @@ class LockQueue:
         self._entries: dict[Name, QueueEntry] = {}
         self._by_key: dict[bytes, dict[Name, QueueEntry]] = {}
         self._with_ranges: dict[Name, QueueEntry] = {}
+        """The entries that have key ranges, which ``_by_key`` cannot index."""
         self._waiters = 0
         self._key_bytes = 0
         self._last_position = 0
         self._prune_at = 0
         self._lock_ms = 0
-        """A decaying maximum of the time (ms) for which committed transactions have held their
-        locks.
+        """The longest time for which a recently committed transaction held its locks. It decays by
+        an eighth at each commit.
         """
 
     def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
         self._transaction_ms_max = config.transaction_ms_max
 
     def __len__(self) -> int:
@@ -218,7 +223,10 @@ class LockQueue:
             entry.extend(log_time)
 
     def _is_blocked_by_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
-        """Return whether `footprint` conflicts with a lock whose client has probably crashed."""
+        """Return whether `footprint` conflicts with an *abandoned* lock, whose client has probably
+        crashed. Such a lock is older than ``transaction_patience_ms``, and has been held at least
+        twice as long as those of recent commits.
+        """
         old = self._locks.prepared_until(log_time - max(self._patience_ms, 2 * self._lock_ms))
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
 
@@ -231,7 +239,7 @@ class LockQueue:
     def record_commit(self, number: bytes, part: TransactionPart, locked_ms: int) -> None:
         """Remove the entries of the committed transaction `number`.
 
-        `locked_ms` is how long it held its locks, which shows when a lock counts as abandoned.
+        `locked_ms` is how long the transaction held its locks.
         """
         self._lock_ms = max(locked_ms, self._lock_ms * 7 // 8)
         self.release(ticket_of(number))
@@ -244,8 +252,10 @@ class LockQueue:
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
         """Create or renew a reservation, and return whether the transaction may proceed.
 
-        A ``hold_ms`` of 0 cancels it. Raise Rejection if the queue is full, if the reservation to
-        renew is gone, or if an abandoned lock blocks it.
+        `applied` and `last_index` are the replica's applied index and the end of its log.
+
+        A ``hold_ms`` of 0 cancels the reservation. Raise Rejection if the queue is full, if the
+        reservation to renew is gone, or if an abandoned lock blocks it.
         """
         ticket = request.ticket
         if not request.hold_ms:
@@ -384,7 +394,7 @@ class LockQueue:
                 for entry in ahead
             )
         # A command without locks delays no waiter. It can only invalidate a reserved read. A plain
-        # write waits for a limited time, and a decision for as long as the reservation lasts.
+        # write waits for a limited time, and a `decide` for as long as the reservation lasts.
         oldest = 0 if submission.HasField("decide") else log_time - WRITE_DELAY_MS_MAX
         return any(
             entry.is_reservation
@@ -401,7 +411,7 @@ class LockQueue:
             return reservation
         # A blocked request has no id in the queue. Its retry is recognized by using the same keys.
         waiter = self._entries.get(footprint)
-        # A client that can reserve must not take the turn that is kept for one that cannot.
+        # A client that can reserve must not use the priority of a client that cannot.
         is_foreign = waiter is not None and waiter.has_yielded and submission.may_reserve
         return None if is_foreign else waiter
 

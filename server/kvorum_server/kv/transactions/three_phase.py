@@ -10,7 +10,8 @@ pre-committed must ask the others to pre-commit. If they all do, the transaction
 dropped it, all drop it.
 
 Whichever participant reaches the decision notifies the others. It stores the outcome until they
-have all applied it (see ``decisions.py``), so the others need not store it.
+have all applied it (see ``decisions.py``). The others may therefore delete their records after
+``transaction_outcome_retention_ms``.
 """
 
 from collections.abc import Container, Iterator
@@ -113,7 +114,9 @@ class Phases:
         return bool(self._phases[number].confirmed)
 
     def pre_commit(self, number: bytes, stamp: int) -> None:
-        """Record that this group has pre-committed."""
+        """Record that this group has pre-committed. The first call restarts the time after which
+        the transaction counts as stalled.
+        """
         if not self.has_pre_committed(number):
             phase = self._copy(number)
             phase.confirmed.append(self._group)

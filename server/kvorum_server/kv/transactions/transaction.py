@@ -10,7 +10,7 @@ three commands:
 3. ``Finish`` goes to the other groups, which apply or discard their intents and release the locks.
 
 ``Decide`` and ``Finish`` are idempotent, but ``Prepare`` is not. See ``docs/develop/design.md`` for
-the reasoning.
+the reasoning. This module also handles the commands of three-phase commit (see ``three_phase``).
 """
 
 from collections.abc import Container, Iterator
@@ -75,6 +75,7 @@ class Prepared(NamedTuple):
     identity: TransactionId
     since: int
     author: Author
+    """The author that the history will record for the transaction's writes."""
 
 
 class Transactions:
@@ -150,7 +151,6 @@ class Transactions:
         return len(self._prepared)
 
     def set_limits(self, config: Config, stored: StoredLimits) -> None:
-        """Switch to raised limits."""
         self._config = config
         self._forgotten_before = stored.outcomes_forgotten_before
         self._decisions.retention_ms = config.transaction_outcome_retention_ms
@@ -332,11 +332,12 @@ class Transactions:
     # --- As the primary ---
 
     def decide(self, decide: Decide, result: Result, budget: Budget) -> None:
-        """Commit or abort a transaction in its primary. A commit requires all other groups to have
-        prepared.
+        """Commit or abort a transaction in its primary. The client may request a commit only after
+        all other groups have prepared.
 
-        Raise Rejection if the commit fails, which aborts the transaction permanently. After the
-        retention period, the error reports an unknown outcome.
+        Raise Rejection if the commit fails, which aborts the transaction permanently. If the
+        request is so late that the record of an earlier outcome may have been deleted, the error
+        reports an unknown outcome.
         """
         identity = decide.transaction
         self._check_primary(identity)
@@ -412,7 +413,9 @@ class Transactions:
         return COMMITTED
 
     def check_pending(self, identity: TransactionId) -> None:
-        """Raise Rejection if the participants may have released the transaction's locks."""
+        """Raise Rejection if the participants may have released the transaction's locks. A command
+        with ``Submission.within`` relies on those locks.
+        """
         self._check_primary(identity)
         if self.stamp > identity.not_after or self._decisions.outcome(identity) != PENDING:
             raise Rejection(
@@ -468,12 +471,10 @@ class Transactions:
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
     def settle(self, settle: Settle, result: Result, _: Budget) -> None:
-        """Record that participants have applied an outcome."""
         self._decisions.settle(settle)
         result.done.SetInParent()
 
     def forget(self, forget: Forget, result: Result, budget: Budget) -> None:
-        """Delete the expired outcomes of completed transactions."""
         self._decisions.forget(forget, self.stamp, budget, self.level)
         result.done.SetInParent()
 
@@ -510,10 +511,11 @@ class Transactions:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int
     ) -> Iterator[DeferredRequest]:
-        """Yield the requests to other groups that finish transactions without their clients.
+        """Yield the requests that finish transactions without their clients.
 
-        The primary notifies the participants until all have applied the outcome. A participant
-        queries the primary after holding its locks for ``transaction_patience_ms``.
+        The group that decided notifies the participants until all have applied the outcome. In
+        two-phase commit, a participant queries the primary after holding its locks for
+        ``transaction_patience_ms``.
         """
         yield from self._decisions.deferred_requests(in_flight)
         patience_ms = self._config.transaction_patience_ms
@@ -525,7 +527,6 @@ class Transactions:
         yield from self._phases.deferred_requests(log_time, in_flight, level, self.queue)
 
     def forgettable(self, log_time: int) -> Forget | None:
-        """Return the command that deletes expired transaction outcomes, or None if none is due."""
         return self._decisions.forgettable(log_time)
 
     def describe(self, answer: TransactionsResult, log_time: int, limit: int) -> None:
