@@ -1,4 +1,4 @@
-"""A cache of the current values of recently used keys, which saves reads from the storage engine.
+"""A cache of the current versions of recently used keys, which saves reads from the storage engine.
 
 All partitions of a node share one cache. They do not collide, because each storage key starts with
 a prefix that is unique to its replica.

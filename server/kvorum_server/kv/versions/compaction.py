@@ -43,12 +43,13 @@ from kvorum_server.storage.rows import (
 )
 from kvorum_server.storage.time_slice import TimeSlice
 
-# With default options, this lets a node delete 160 MiB per second, more than it can write.
+# With default options, a node deletes up to 1,000 times this size per tick. That is about 160 MiB
+# per second, more than it can write.
 EVENT_BYTES = 4 * KIB
 """This many stored bytes count as one extra event towards ``compaction_slice_rows``."""
 
 SAMPLES = 16
-"""The approximate number of (time, revision) samples per ``history_age_ms``."""
+"""About how many (time, revision) samples ``Retention`` takes per ``history_age_ms``."""
 
 SLACK = 10
 """The history may exceed ``history_revisions_max`` by 1/SLACK, so that compaction is infrequent."""
@@ -98,12 +99,15 @@ class Cleaner:
         self._cleared_revision = 0
         """The last compacted revision whose cleanup has finished."""
         self._copied_bytes = self._copied_for = 0
-        """The bytes that count towards ``copy_bytes_max``, and the compaction that copied them."""
+        """The bytes that count towards ``copy_bytes_max``, and the compacted revision whose cleanup
+        has copied them.
+        """
         self.freed_bytes = 0
-        """The approximate size of the deleted rows. ``DiskSpace`` resets it."""
+        """The approximate size of the deleted rows. ``multigroup/space.py`` resets it."""
         self.copy_bytes_max = 0
-        """The limit on the values copied out of events per compaction, or 0. At the limit, the
-        cleanup waits for the next compaction.
+        """On a full disk, the bytes that the cleanup of one compaction may copy from events into
+        history rows; otherwise 0, for no limit. At the limit, the cleanup waits for the next
+        compaction.
         """
         self.visited_revision = 0
         """The last compacted revision whose cleanup has finished or reached that limit."""

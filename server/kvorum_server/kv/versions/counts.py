@@ -60,7 +60,9 @@ class Counts:
         return count.scanned + count.added + self._added_in(start, end)
 
     def track(self, start: bytes, end: bytes) -> Callable[[int], None]:
-        """Track a range. Return a callback for its present size, which a scan may find later."""
+        """Start tracking a range. Return a callback, to which a scan later passes the size that the
+        range had at the time of this call.
+        """
         # The bounds are about to change, so move the changes between them into the ranges.
         for (first, last), count in self._ranges.items():
             count.added += self._added_in(first, last)

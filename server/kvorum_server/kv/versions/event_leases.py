@@ -1,8 +1,9 @@
 """Records the leases of events. From feature level 8.
 
 A lease row is deleted when its lease ends, so the history needs its own copy. A write records the
-lease of the new version, which an archive needs. A change that removes a key's TTL records that
-deadline too, because undo needs it even if the write that set the TTL has been compacted.
+lease of the new version, which an archive needs. A change that removes a key's TTL, other than its
+expiry or revocation, also records the old deadline. Undo needs that deadline even if the write that
+set the TTL has been compacted.
 
 The records are in the trailer of the event's row, so they are compacted with the event.
 """

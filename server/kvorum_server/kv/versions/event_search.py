@@ -40,7 +40,8 @@ class EventSearch:
     def rows(self, oldest: int, newest: int) -> Iterator[tuple[bytes, bytes, int, int]]:
         """Yield the rows from the revision `newest` down to, but excluding, `oldest`.
 
-        Each has its key, its value, its number of unlisted events, and its cost in scanned rows.
+        Each item is (row key without its table prefix, row, unlisted, cost in scanned rows). The
+        first `unlisted` events of the row were not covered by an earlier page.
         """
         end = table_end(self._space, Table.EVENT)
         last = b""

@@ -89,9 +89,12 @@ class GroupView:
             term=meta.term,
             log_time=meta.stamp,
         )
+        """The group's metadata, as the backup stores it."""
 
     def leases(self, *, with_owners: bool = False, with_remaining: bool = False) -> Iterator[bytes]:
-        """Yield the leases in id order, encoded for a backup."""
+        """Yield the leases in id order, encoded for a backup. The flags add two fields that older
+        backups lack: a lease's owner, and its remaining time.
+        """
         tables = [self._snapshot.scan(*self._bounds(table)) for table in (Table.LEASE, Table.TTL)]
         for row_key, row in merge(*tables, key=lambda row: row[0][PREFIX_BYTES:]):
             (lease,) = LEASE_ID.unpack_from(row_key, PREFIX_BYTES)
@@ -99,8 +102,9 @@ class GroupView:
             owner = owner_in(row, LEASE_ROW.size) if with_owners else None
             remaining_ms: int | None = None
             if with_remaining:
-                # 0 stands for the full TTL, which the holder of a granted lease needs to find the
-                # restored cluster. A private lease therefore gets at least 1.
+                # A restore treats 0 as the full TTL. A granted lease gets 0, because its holder
+                # needs time to find the restored cluster. A private lease gets at least 1, so that
+                # an overdue key is not renewed.
                 remaining_ms = max(1, deadline - self.saved.log_time) if is_private else 0
             yield encode_lease(lease, ttl_ms, is_ending, is_private, owner, remaining_ms)
 
@@ -193,8 +197,8 @@ LEASES_PER_WRITE = 10_000
 def restore_leases(
     engine: Engine, space: int, meta: MetaRow, leases: Iterable[BackupLease]
 ) -> None:
-    """Write a backup's leases. One without a remaining time gets its full TTL, unless it was
-    ending.
+    """Write a backup's leases. A lease that had expired or was revoked is due immediately. Any
+    other gets its remaining time, or its full TTL if the backup has no remaining time.
     """
     overlay = Overlay(engine)
     ttls = TtlIndex(space, overlay)

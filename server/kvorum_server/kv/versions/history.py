@@ -38,7 +38,9 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""The cost in scanned rows of following a pointer, which reads an event row of up to 64 KiB."""
+"""The cost, in scanned rows, of following a history row's pointer to its event (see ``rows``). This
+reads a whole event row, which holds up to 64 KiB of small values.
+"""
 
 
 WALKED_MAX = 16
@@ -89,8 +91,9 @@ class History:
         return None if past is None else with_value(view, self.space, current_key, past)
 
     def versions_at(self, view: RowSource, query: Range) -> PastRows:
-        """Yield the current rows that the range of `query` had at ``query.revision``. A version
-        lacks its value if that is large, and may be empty if the query only counts keys.
+        """Yield the rows of the current table in the range of `query`, as they were at
+        ``query.revision``. A version may lack a large value (see ``large_values``), and may be
+        empty if the query only counts keys.
         """
         revision = query.revision
         reverse = query.reverse

@@ -47,7 +47,6 @@ def is_reference(version: bytes) -> bool:
 
 
 def value_bytes(reference: bytes) -> int:
-    """Return the length of the value that `reference` refers to."""
     size: int = VERSION.unpack_from(reference)[5]
     return size
 
@@ -58,7 +57,7 @@ def value_row_key(space: int, revision: int, escaped: bytes) -> bytes:
 
 
 def large_key(space: int, current_key: bytes) -> bytes:
-    """Return the row key in the large table that corresponds to `current_key`."""
+    """Return the key in the large table for `current_key`, a row key of the current table."""
     return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
 
 

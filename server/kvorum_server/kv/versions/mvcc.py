@@ -2,7 +2,8 @@
 kept.
 
 A write updates three tables (see ``rows``). The *current* table gets the new version. The *history*
-table gets a pointer to the replaced version. The *event* table records the change for watches.
+table gets the replaced version, normally as a pointer to its event. The *event* table records the
+change for watches.
 
 Reads of the current state never touch old versions, so their cost does not depend on how often a
 key was overwritten.
@@ -173,7 +174,8 @@ class Versions:
         self.deletion_bytes = 0
         """The total size that deletes have added to the history since this object was created."""
         self.recent: list[list[bytes]] | None = None
-        """The events of the latest log entries, buffered for watches. None if there are no watches.
+        """The events of the latest log entries, buffered for watches in the form of ``_chunks``.
+        None if there are no watches, and during a sweep.
         """
         self.replaced: dict[tuple[bytes, int], bytes] = {}
         """For watches: the versions that those events replaced, by (escaped key, revision)."""
@@ -223,7 +225,9 @@ class Versions:
         self._entry_bytes = ENTRY_BYTES
 
     def extend_entry(self, write: Callable[[], int]) -> int:
-        """Call `write`, append its events to those of the last entry, and return its result."""
+        """Call `write`, which runs one step of a sweep, and return its result. Its events are
+        appended to those of the last entry.
+        """
         start = self._event_prefix + EVENT_KEY.pack(self.revision, 0)
         end = self._event_prefix + EVENT_KEY.pack(self.revision + 1, 0)
         key, row = next(self._overlay.scan(start, end, reverse=True))
@@ -426,6 +430,7 @@ class Versions:
         assert previous <= revision, "the deleted version is from a future revision"
         old = self._supersede(escaped, old, previous, revision, chunk, offset)
         copied = len(old) if previous <= self.compacted_revision else 0  # see `_supersede`
+        # The event and both history rows each contain the key.
         self.deletion_bytes += DELETION_BYTES + 3 * len(key) + copied
         # The event of a delete has no value, create revision, version counter or lease.
         self._record(key, b"", -previous if chunk == REFERENCE_CHUNK else previous, 0, 0, 0)
@@ -478,7 +483,8 @@ class Versions:
         referenced_bytes: int = 0,
     ) -> bytes:
         """Add the event of a write, and return its version: the header and `value`, or a reference
-        to a value of `referenced_bytes`.
+        to a value of `referenced_bytes`. `number` is the version counter, and `previous` is the
+        event's field of that name (see ``rows``).
         """
         size = EVENT.size + len(key) + VERSION.size + len(value)
         parts = self._chunks[-1]
@@ -509,7 +515,7 @@ class Versions:
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
     ) -> bytes:
         """Add the history row of the version `old`, written at `mod` and replaced at `revision`.
-        Return `old` in its stored form.
+        `chunk` and `offset` come from the header of `old`. Return `old` in its stored form.
         """
         if self.recent is not None:
             self.replaced[escaped, revision] = old

@@ -9,7 +9,8 @@ The range consists of its current keys and the keys that were deleted since the 
 
 Either can be far more expensive than the other. The search therefore advances whenever the walk
 passes a key that was absent at the revision, and replaces the walk if it finishes first. If both
-are expensive, the page ends early, so that the request does not exceed its deadline.
+are expensive and the query has ``allows_short_page``, the page can end early, so that the request
+does not exceed its deadline.
 """
 
 from collections.abc import Iterator
@@ -41,7 +42,7 @@ they would have to be sorted in one step.
 """
 
 ABSENT_SLICES_MAX: Final = 8
-"""A short page ends after passing this many times ``scan_slice_rows`` absent keys."""
+"""A page that may end early does so after this many times ``scan_slice_rows`` absent keys."""
 
 
 class PastRange:
@@ -65,7 +66,9 @@ class PastRange:
         self._start, self._end = start, end
         tombstones = versions.recent_deletes.after(query.revision, start, end)
         self._deletes: set[bytes] | None = None
-        """A superset of the escaped keys deleted after the revision, or None until it is known."""
+        """A superset of the escaped keys that existed at the revision and were deleted later, or
+        None until it is known.
+        """
         if tombstones is not None:
             self._deletes = {key[PREFIX_BYTES : -REVISION.size] for key in tombstones}
         # A query with `includes_compacted` may precede the oldest event.
@@ -139,7 +142,7 @@ class PastRange:
         revision = self._query.revision
         prefix = table_prefix(space, Table.HISTORY)
         first, range_end = self._query.key, self._query.range_end
-        # Every key of a prefix's range contains these bytes.
+        # Every key in the range contains these bytes, so a row without them need not be decoded.
         common = first[:-1] if range_end.startswith(first[:-1]) and len(range_end) > 1 else b""
         found: set[bytes] = set()
         start = table_prefix(space, Table.EVENT) + EVENT_KEY.pack(revision + 1, 0)

@@ -1,4 +1,4 @@
-"""Reads and holds the rows of one prefetch.
+"""Reads and holds the rows of one prefetch (see ``kv/prefetch.py``).
 
 The generators of this module yield None when they must continue in a later turn.
 """
@@ -29,7 +29,8 @@ HELD_BYTES_MAX: Final = 32 * MIB
 """A prefetch ends early when it holds this much."""
 
 # The *depth* to which a request reads a key: only its current row, the header that a write needs,
-# or the value too. A summary lacks part of the header, so HEAD reads its value.
+# or the value too. A summary (see `large_values`) lacks part of the header, so HEAD then reads the
+# complete version.
 ROW: Final = 0
 HEAD: Final = 1
 VALUE: Final = 2
@@ -53,6 +54,7 @@ class PrefetchedRows:
         self.read: DiskRead | None = None
         """The last read that was prepared for threads."""
         self.held: dict[bytes, bytes | None] = {}
+        """The rows that have been read, by row key. None means that the row does not exist."""
         self.ranges: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] = {}
         """The current rows of each [start, end) that was read completely."""
         self._group = group
@@ -68,7 +70,6 @@ class PrefetchedRows:
         """
 
     def is_full(self) -> bool:
-        """Return whether the prefetch must end."""
         return self._held_bytes >= HELD_BYTES_MAX
 
     def must_pause(self) -> bool:
@@ -159,7 +160,8 @@ class PrefetchedRows:
     ) -> Iterator[bytes | None]:
         """Yield the versions in `bounds`, and hold the first `held_max` rows.
 
-        Large values are fetched in batches that double, because the caller may stop at any row.
+        The caller may stop at any row, so large values are fetched in batches that start small and
+        double in size.
         """
         if self.must_pause():
             yield None

@@ -10,7 +10,7 @@ from typing import Final
 from kvorum_server.kv.rows import REVISION
 
 ITEM_BYTES: Final = 48
-"""The memory of an item, without its content."""
+"""The approximate memory overhead of one recorded key."""
 
 
 class RecentDeletes:

@@ -31,7 +31,7 @@ CLOCK_ROWS: Final = 16
 """The number of rows between two checks of a step's time slice."""
 
 MARK_KEYS: Final = 256
-"""The number of keys between two marks of a count."""
+"""A scan that counts a range records a mark (see ``Marks``) once per this many keys."""
 
 COUNTS_MAX: Final = 8
 """The maximum number of ranges for which ``Marks`` keeps marks."""
@@ -49,7 +49,9 @@ class Marks:
         self._marks: dict[tuple[bytes, bytes, int], dict[bytes, int]] = {}
 
     def of(self, query: Range, revision: int) -> dict[bytes, int]:
-        """Return the marks of the ranges that end like `query`."""
+        """Return the marks of the scans that end at the same bound as `query`, in the same
+        direction. The pages of a list differ only in their start, so they share marks.
+        """
         name = _name_of(query, revision)
         marks = self._marks.pop(name, {})
         if marks:  # insert them again, as the most recently used
@@ -87,10 +89,13 @@ class Budget:
 
     def __init__(self, config: Config, sweep_keys: int = 0, step_keys: int = 0) -> None:
         self.keys_left = config.range_keys_max
+        """How many more keys the command may process. A sweep has the separate limits below."""
         self.direct_keys_left = step_keys or config.range_keys_max
         """How many of ``keys_left`` the command may delete without a sweep."""
         self.sweep_keys_left = sweep_keys
-        """How many keys the command may delete atomically in several steps (see ``sweep``)."""
+        """How many keys the command may delete atomically in several steps (see
+        ``commands/sweep.py``). Below feature level 6, this is 0.
+        """
         self.step_keys_left = self.direct_keys_left
         """How many keys the first step of a sweep may delete from ranges, from feature level 7."""
         self.step_bytes = 0
@@ -102,9 +107,12 @@ class Budget:
         self._spent = False
         """Whether ``take`` has accepted an item."""
         self._total = self.keys_left + self.step_keys_left + self.items_left
+        """The initial sum of the counters that ``spent`` reports."""
 
     def limit_to_step(self) -> None:
-        """Lower the limit on keys for a command whose remaining keys can wait."""
+        """Limit ``keys_left`` to one step, for a command that can leave its remaining keys to a
+        sweep or a later command.
+        """
         self._total -= self.keys_left - self.direct_keys_left
         self.keys_left = self.direct_keys_left
 
@@ -187,7 +195,6 @@ class Page:
         self._response.next_key = unescape(row_key[PREFIX_BYTES:])
 
     def finish(self) -> None:
-        """Set the count in the result."""
         self._response.count = self.count
 
 
@@ -231,6 +238,7 @@ class RangeScan:
         self._query = query
         self._marks = marks
         self._new_marks: list[tuple[bytes, int]] = []
+        """The row key of each new mark, with the value of ``_counted`` at that row."""
         self._total = total
         self.on_counted: Callable[[int], None] | None = None
         """Receives the size of the range, if the query counts it."""

@@ -7,7 +7,8 @@ command.
 Clocks can be wrong, so the times may decrease. A *run* is a sequence of revisions whose times do
 not. Each trailer names the first revision of its run, so a time can be found by binary search.
 
-From level 7, every entry has a trailer, which also records sizes for ``undo_history``.
+From level 7, event rows have a trailer even if their entry has no time, because the trailer also
+records the size of the history for ``undo_history``.
 """
 
 import struct
@@ -25,10 +26,11 @@ TIME_TAG: Final = 0x11
 """The time is encoded as the reserved field 2 of ``CommandBatch``, so parsers skip it."""
 
 STEP_US_MAX: Final = 1_000_000
-"""After a backward step of up to this size, the previous time is repeated and the run continues."""
+"""If the clock steps back by at most this, the previous time is repeated and the run continues."""
 
 NO_AUTHOR: Final = Author()
 EXPIRY: Final = Author(expired=True)
+"""The author of the deletes that an expired lease causes."""
 
 
 def time_prefix(time_us: int, level: int) -> bytes:
@@ -152,7 +154,9 @@ class Timeline:
             self._authors.append((revision, self.author))
 
     def finish_entry(self, revision: int, size_bytes: int) -> bytes:
-        """Return the end of each event row of the entry, whose last revision is `revision`."""
+        """Return the encoded trailer and its length, or b"" if the entry needs no trailer. The
+        entry ends at `revision`, and adds `size_bytes` to the history.
+        """
         if not self.time_us and not self.records_sizes:
             return b""
         last = self._last
@@ -171,7 +175,7 @@ class Timeline:
         return self.extend_entry(trailer, revision, size_bytes)
 
     def extend_entry(self, trailer: EventTrailer, revision: int, size_bytes: int) -> bytes:
-        """Add `size_bytes` to the last entry's `trailer`, and return the end of its new event rows.
+        """Add `size_bytes` to the last entry's `trailer`. Return it encoded, with its length.
 
         Each step of a sweep adds event rows to the entry that started the sweep.
         """

@@ -19,16 +19,21 @@ from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 STEPS: Final = 64
-"""A compaction frees at least 1/STEPS of the budget or the age, so that it is infrequent."""
+"""Compactions are spaced by about 1/STEPS of the budget or of ``undo_age_ms``, so that they are
+infrequent.
+"""
 
 
 class StoredEntry(NamedTuple):
     """The fields of a log entry's first event row."""
 
     stamp: int = 0
+    """The entry's log time, whereas ``time_us`` is its Unix time."""
     time_us: int = 0
     earlier_bytes: int = 0
+    """The running total of the history's size before this entry."""
     has_size: bool = False
+    """False for an entry from below feature level 7, which is not kept for undo."""
 
 
 class UndoHistory:
@@ -61,7 +66,9 @@ class UndoHistory:
         return self._time_us
 
     def reach_ms(self, log_time: int) -> int:
-        """Return the part of `age_ms` that fits the budget, at the rate of the retained history."""
+        """Estimate how far back undo can reach, if writes continue at the average rate of the
+        retained history. The result is at most ``age_ms``.
+        """
         size_bytes = self.size_bytes()
         oldest = self._oldest_entry()
         # Assume that the budget limits the history only if it was compacted and uses over half of
@@ -74,7 +81,7 @@ class UndoHistory:
         return min(self.age_ms, int(span_ms * max(1.0, self.budget_bytes / size_bytes)))
 
     def limit(self, due_revision: int, log_time: int) -> int:
-        """Return the revision up to `due_revision` to compact at now, or 0."""
+        """Return the revision to compact at now, which is at most `due_revision`, or 0 for none."""
         compacted = self._versions.compacted_revision
         age_ms = self.age_ms
         if due_revision <= compacted:
