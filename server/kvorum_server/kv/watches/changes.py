@@ -16,7 +16,7 @@ from kvorum_server.storage.rows import CLEARED, Table, escape, table_end, table_
 from kvorum_server.storage.time_slice import TimeSlice
 
 Position = tuple[int, int]
-"""An event's revision, and its index within that revision."""
+"""(revision, index within that revision)."""
 
 Change = tuple[Position, bytes, bytes, int]
 """An event: position, key, encoded version, and previous revision (0 if the key did not exist)."""
@@ -57,11 +57,13 @@ class Changes:
         self._recent_from: Position = (0, 0)
         """The position of the first buffered event."""
         self._marks: list[tuple[Position, bytes]] = []
-        """The first position and the key of some event rows of the last large revision read."""
+        """The *marks* of the last large revision that was read: for some of its event rows, the
+        position of the first event and the row key.
+        """
         self.oldest_revision = versions.compacted_revision + 1
         """The first revision after the last compaction, as of the last call of :meth:`listen`.
 
-        By default, a watch fails if it needs events from before this revision.
+        A watch without ``includes_compacted`` fails if it needs events from before this revision.
         """
         self.visible_revision = versions.visible_revision
         """The last compacted or hidden revision, as of the same call."""
@@ -146,7 +148,6 @@ class Changes:
         return self._versions.recent is not None and position == self._recent_from
 
     def time_slice(self) -> TimeSlice:
-        """Return a new time slice for reading events."""
         return TimeSlice(self._engine.clock)
 
     def _read(

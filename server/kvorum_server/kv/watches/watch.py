@@ -29,7 +29,7 @@ EFFORT_BYTES = 256
 """The bytes of queued events that cost one unit of the effort in ``GroupWatches.advance``."""
 
 READ_EFFORT = 16
-"""The work of reading an uncached large value, which may wait for the disk."""
+"""The effort of reading an uncached large value, which may wait for the disk."""
 
 JOINED_BYTES_MAX = 512 * 1024
 """The limit on the events in one message to a watch. A larger event gets its own message."""
@@ -41,7 +41,9 @@ class WatchFilter:
 
     key: bytes
     range_end: bytes
+    """The exclusive end: empty for a single key, or a zero byte for no upper bound."""
     previous: bool = False
+    """Whether each event includes the version that it replaced."""
     without_puts: bool = False
     without_deletes: bool = False
     includes_compacted: bool = False
@@ -56,6 +58,7 @@ class GroupWatch:
 
     connection: int
     number: int
+    """The watch's id, which is unique within ``connection``."""
     watch_filter: WatchFilter
     position: Position
     """The next event that a paused watch needs. It is not updated while the watch is active."""
@@ -66,6 +69,7 @@ class GroupWatch:
     resume from there, and receive events from before the watch was created.
     """
     watch_group: "WatchGroup | None" = None
+    """None while the watch is paused."""
 
     def oldest_revision(self, changes: Changes) -> int:
         """Return the oldest revision at which this watch may start or resume."""
@@ -83,15 +87,14 @@ class Subscribers:
     watch_filter: WatchFilter
     watches: dict[GroupWatch, None] = field(default_factory=dict)
     queued: list[bytes] = field(default_factory=list)
+    """The encoded ``WatchEvent`` messages for the next ``take_queued``."""
 
     @property
     def key(self) -> bytes:
-        """The first key of the watched range."""
         return self.watch_filter.key
 
     @property
     def range_end(self) -> bytes:
-        """The exclusive end of the watched key range, or empty if a single key is watched."""
         return self.watch_filter.range_end
 
 
@@ -251,7 +254,7 @@ class GroupWatches:
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:
-        """Remove and return the watches whose next events are compacted, for the caller to end
+        """Pause and return the active watches whose next events are compacted. The caller ends
         them.
         """
         ended: list[GroupWatch] = []
@@ -266,8 +269,8 @@ class GroupWatches:
     def advance(self, changes: Changes, effort: int) -> int:
         """Queue events from `changes` for ``take_queued``, and return the remaining `effort`.
 
-        Reading an event costs 1, and queuing it costs extra. The next call continues where this one
-        stopped.
+        `effort` limits the work of this call. Reading an event costs 1, and queuing it costs extra.
+        The next call continues where this one stopped.
         """
         # Spend half of the effort on the watches that are furthest ahead, so that a slow catch-up
         # never delays them. Spend the rest on those furthest behind: they merge with the others on

@@ -1,4 +1,4 @@
-"""An index that finds the watches on a key in time proportional to the number of matches.
+"""Finds the watches whose key range contains a key, without checking every watch.
 
 Single-key watches are in a dictionary. Watches on the same range share a *span*, and the spans are
 stored in a centered interval tree (Edelsbrunner, 1980). The order of results depends only on the
@@ -65,10 +65,7 @@ class IntervalNode(Generic[AnyWatcher]):
 
 
 class WatchIndex(Generic[AnyWatcher]):
-    """An index that finds the watches whose key range contains a given key.
-
-    Adding and removing a watch is cheap, because the index is reorganized only occasionally, during
-    ``find``.
+    """A set of watchers, indexed by their key ranges.
 
     >>> from collections import namedtuple
     >>> Range = namedtuple("Range", "key range_end")
