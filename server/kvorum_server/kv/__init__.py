@@ -1,5 +1,7 @@
-"""The state machine of a partition: a multi-version key-value map with exactly-once sessions.
+"""The state machine of a partition: a multi-version key-value map with sessions, leases,
+transactions and watches.
 
-The layers, from the bottom up: ``rows`` (stored format), ``sessions``, ``versions``, ``commands``,
-``transactions`` and ``watches``, and ``machine`` with its ``queries``.
+Start at ``machine``. ``rows`` describes the stored format and defines its terms, such as *version*,
+*event* and *stamp*. Throughout the package, `arm` is the name of the field that is set in a
+protobuf ``oneof``, such as "put".
 """

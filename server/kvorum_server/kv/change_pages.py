@@ -72,6 +72,9 @@ def fill_changes(
 def _describe_lease(
     page: ChangePage, identity: int, record: EventLeases | None, leases: LeaseTable
 ) -> None:
+    """Add the lease `identity` to `page`. An event from below feature level 8 has no `record` (see
+    ``event_leases``), so its lease is omitted if that has since expired or been revoked.
+    """
     if record is not None:
         # An archiver of release 0.5 ignores the record in the change, so it needs this copy.
         encoded = encode_lease(identity, record.ttl_ms, False, record.private, record.owner)

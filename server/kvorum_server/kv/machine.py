@@ -1,8 +1,8 @@
 """The state machine of a partition: it applies commands and produces rows and encoded results.
 
-``operations`` and ``txn`` execute commands, ``mvcc`` writes versions, ``session`` and ``lease``
-keep their tables, ``queries`` serves reads, ``changes`` feeds watches, and ``compaction`` removes
-old revisions. This module connects them and has one handler per command.
+The packages ``commands`` and ``transactions`` execute commands, ``versions`` stores keys and their
+history, ``sessions`` stores sessions, leases and request ids, and ``watches`` delivers events.
+``queries`` serves reads. This module connects them and has one handler per command.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -121,7 +121,8 @@ because a scan reads all recent deletes in one step.
 
 
 class KvMachine:
-    """The replicated state machine of a key-value partition. It implements ``StateMachine``.
+    """The replicated state machine of a key-value partition. It implements ``StateMachine``, which
+    documents the methods that a replica calls.
 
     ``tokens`` is the range of key hashes that the partition owns, or None if it owns all keys.
     """
@@ -231,6 +232,7 @@ class KvMachine:
         self._put_result = Result()
         self._put_response = self._put_result.put
         self._range_was_rejected = False
+        """Whether a command of the current entry has failed with RANGE_TOO_LARGE."""
         self.hash_due = False
         self.effort = 0
         self._handlers = self._make_handlers()
@@ -301,13 +303,9 @@ class KvMachine:
         return handlers
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return the error that keeps `submission` out of the log, or None."""
         return self._admission.admit(submission) or self.pacing.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the new commands in `submissions` that must not run yet, because an
-        older request is waiting for the same keys and has priority.
-        """
         queue = self._transactions.queue
         if not queue:
             return []
@@ -318,7 +316,6 @@ class KvMachine:
         ]
 
     def lease_keys(self, lease: int) -> int:
-        """Return the number of keys attached to `lease`."""
         found = self._leases.find(lease)
         return 0 if found is None else found.keys
 
@@ -332,7 +329,6 @@ class KvMachine:
     # --- Apply ---
 
     def prefetch(self, requests: Sequence[Submission | Query]) -> RunningPrefetch | None:
-        """Return a prefetch for `requests`, or None if their reads are few or fast."""
         return self._prefetcher.start(requests)
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
@@ -372,14 +368,13 @@ class KvMachine:
         return results
 
     def continue_entry(self) -> None:
-        """Run the next step of ``unfinished``."""
         self.changes.ignore()  # the watches read the events of a sweep from storage afterwards
         self.effort += self._versions.extend_entry(self._sweep.step)
         self._leases.finish_entry()
         self._sweep.store()
 
     def forecast(self) -> RenewalForecast:
-        """Return a forecast for the entries that follow the last applied one."""
+        """Return a predictor of the lease renewals in the entries that are not applied yet."""
         return RenewalForecast(self._leases, self._index)
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
@@ -490,7 +485,8 @@ class KvMachine:
         transactions.must_yield = must_yield
         is_locked = False
         try:
-            # A prepare or decide yields inside its handler, after it is known not to be a retry.
+            # `must_yield` means that an earlier request waits for the same keys. The handler of a
+            # prepare or decide checks it later, once the command is known not to be a retry.
             if must_yield and arm in PLAIN_WRITES:
                 raise yielded()
             if submission.HasField("within"):
@@ -678,7 +674,9 @@ class KvMachine:
         )
 
     def _read_txn(self, query: Query, log_time: int) -> Result:
-        """Run a read-only txn. Like a range, a blocked retry is queued ahead of new writers."""
+        """Run a read-only txn. If a lock blocks a retry too, the txn joins the lock queue, so that
+        new transactions cannot lock its keys first.
+        """
         self._admission.check_txn_query(query.txn)
         result = Result()
         queue = self._transactions.queue
@@ -700,8 +698,8 @@ class KvMachine:
         return result
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
-        """Queue a transaction for its keys, without locking them. Raise LOCKED until its turn has
-        come; it keeps its position while its client retries.
+        """Create, renew or cancel a reservation. Raise LOCKED while the transaction must wait; the
+        reservation stays in the lock queue while the client retries.
         """
         if len(request.ticket) != TICKET_BYTES:
             raise Rejection(
@@ -728,7 +726,8 @@ class KvMachine:
             due.append(Submission(compact=Compact(revision=revision)))
         if self.unfinished:
             self._leases.stalled_until = log_time
-        # A full disk may have space for the history of only one step.
+        # A full disk may have space for the history of only one step of deletes (see
+        # `space_admission`).
         steps = 1 if self.pacing.is_active else self.ttl_pacing.expiry_steps
         leases = self._leases.due(log_time, steps)
         self.ttl_pacing.update(self._leases.lag_ms, len(leases), self._leases.due_max)
@@ -756,9 +755,9 @@ class KvMachine:
         return revision
 
     def request_expiry(self, lease: int) -> bool:
-        """Add `lease` to ``awaited_expiry`` and return True, if it has ended and one command can
-        delete its remaining keys. A larger lease, or any lease on a full disk, is left to
-        ``maintenance``.
+        """Add `lease` to ``awaited_expiry`` and return True, if the lease has expired or was
+        revoked, and one step can delete its remaining keys. A larger lease, or any lease on a full
+        disk, is left to ``maintenance``.
         """
         found = self._leases.find(lease)
         if found is None or not found.is_ending:
@@ -769,7 +768,9 @@ class KvMachine:
         return True
 
     def awaited_expiry(self) -> Submission | None:
-        """Return the command that deletes the keys for which queries wait, or None."""
+        """Return the command that expires the leases which have blocked a query or were accepted by
+        ``request_expiry``, or None. The call clears that list of leases.
+        """
         leases = self._overdue.take_awaited()
         return Submission(lease_expire=LeaseExpire(leases=leases)) if leases else None
 
@@ -801,7 +802,6 @@ class KvMachine:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return the requests that the leader must send to complete unfinished transactions."""
         if self._transactions.are_finished:
             return ()
         return self._transactions.deferred_requests(log_time, in_flight, level)
@@ -814,7 +814,6 @@ class KvMachine:
         return list(result.transactions)
 
     def collect_garbage(self) -> bool:
-        """Delete one batch of compacted key history from storage. Return False if none is left."""
         if self.unfinished:
             return True  # the watches wait, and may still need compacted events
         return self.cleaner.advance(
@@ -822,7 +821,6 @@ class KvMachine:
         )
 
     def status(self) -> MachineStatus:
-        """Return the last applied entry, the revisions and the sizes of the tables."""
         return MachineStatus(
             applied_index=self._index,
             applied_term=self._term,
@@ -837,7 +835,7 @@ class KvMachine:
         )
 
     def usage(self) -> dict[str, int]:
-        """Return the use of each limit that is a shared capacity."""
+        """Return the current usage of each limit that all clients share, by the option's name."""
         return {
             "leases_max": self._leases.counted,
             "request_ids_bytes_max": self._request_ids.size_bytes,
@@ -846,7 +844,6 @@ class KvMachine:
         }
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the in-memory state differs from the stored rows."""
         row = self._overlay.get(self._meta_key)
         if row is None:
             assert self._index == 0, "the meta row is missing"

@@ -1,8 +1,9 @@
 """Reads the rows that commands or queries will need before they run.
 
-An entry or a txn runs in one piece, so its disk reads cannot be spread over turns. A prefetch can
-pause. It follows each request on the state before the entry: it evaluates the compares, takes one
-branch, and stops at the limits of the request's ``Budget``.
+An entry or a read-only txn runs without pausing, so its disk reads would block the event loop. A
+prefetch can pause, and can read in threads. It simulates each request on the state before the
+entry: it evaluates the compares, takes one branch, and stops at the limits of the request's
+``Budget``.
 
 A prefetch changes nothing. A row that it misses or skips is read on the event loop instead.
 """
@@ -49,15 +50,17 @@ from kvorum_server.storage.time_slice import TimeSlice
 from kvorum_server.types import DiskRead, GroupId
 
 COMMANDS_PER_READ: Final = 256
-"""One disk read per this many of ``apply_commands_max`` may stay on the event loop. By default,
-that allows 16 reads.
+"""``apply_commands_max`` divided by this number is how many disk reads may block the event loop
+without a prefetch: 16 by default.
 """
 
 READ_SECONDS: Final = 0.001
 """The time that each of these reads may take."""
 
 SAMPLE_STRIDE: Final = 7
-"""One in this many puts is timed. The number is prime, so that it rarely matches a pattern."""
+"""``_are_fast`` reads the key of one in this many puts. The number is prime, so that the sample
+rarely coincides with a repeating pattern of keys.
+"""
 
 UNBOUNDED: Final = 1 << 30
 """A number of keys that exceeds every limit."""
@@ -82,11 +85,10 @@ class Prefetcher:
         self._leases = leases
         self._config = config
         self._step_keys = config.range_keys_max
+        """The maximum number of keys that one step of a delete removes (see ``sweep``)."""
         self._blocking_max = config.apply_commands_max // COMMANDS_PER_READ
-        """The number of disk reads that may block the event loop."""
 
     def set_limits(self, config: Config, step_keys: int) -> None:
-        """Switch to the limits that commands have from now on."""
         self._config = config
         self._step_keys = step_keys
 
@@ -126,7 +128,7 @@ class Prefetcher:
         return True
 
     def _keys_max(self, request: Submission | Query | Operation) -> int:
-        """Return an upper bound of the keys that `request` reads."""
+        """Return an upper bound of the keys that a prefetch would read for `request`."""
         arm = _arm_of(request)
         if arm in ("put", "delete", "increment", "get"):
             return 1
@@ -185,6 +187,7 @@ class DryRun:
         self._holds = True
         """The result of the last compare."""
         self._deleted: set[tuple[bytes, bytes]] = set()
+        """The bounds of the range deletes that have been simulated."""
 
     def run(self, requests: list[Submission | Query]) -> Iterator[None]:
         """Read the rows of `requests`. Single keys come first, so that threads read them in common
@@ -205,7 +208,9 @@ class DryRun:
         self._rows.want(self._prefix + escape(key), VALUE if needs_value else HEAD)
 
     def _want_named(self, request: Submission | Query | Operation) -> bool:
-        """Add the single keys that `request` reads first. Return whether it reads no others."""
+        """Add the single keys that `request` reads first to the next fetch. Return False if
+        `request` may read more rows, which ``_follow`` finds.
+        """
         arm = _arm_of(request)
         if not arm:  # nothing to prefetch
             return True
@@ -322,7 +327,7 @@ class DryRun:
                 budget.keys_left -= 1
 
     def _count(self, delete: DeleteRange) -> Iterator[None]:
-        """Load the rows that a sweep counts into the engine's cache."""
+        """Read the rows that ``Sweep.delete_range`` will count, so that the engine caches them."""
         budget = self._budget
         has_summaries = False
         for row in self._rows.scan(self._bounds(delete.key, delete.range_end), ROW, 0):
@@ -404,7 +409,6 @@ class Prefetch:
         self._steps = steps
 
     def advance(self, time_slice: TimeSlice, reads: list[DiskRead]) -> bool:
-        """Return whether the prefetch is complete. Add work for threads to `reads`."""
         if self.is_waiting():
             return False
         rows = self._rows
@@ -421,15 +425,12 @@ class Prefetch:
         return True
 
     def is_waiting(self) -> bool:
-        """Return whether ``advance`` must wait for a ``RowsRead`` event."""
         read = self._rows.read
         return read is not None and read.rows is None
 
     def attach(self) -> None:
-        """Let the state machine use the rows until ``detach``."""
         self._rows.overlay.prefetched = self._rows.held
         self._rows.overlay.prefetched_ranges = self._rows.ranges
 
     def detach(self) -> None:
-        """Undo ``attach``."""
         self._rows.overlay.prefetched = self._rows.overlay.prefetched_ranges = None

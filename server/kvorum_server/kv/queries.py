@@ -1,11 +1,12 @@
-"""The read-only queries of a partition, one method per query.
+"""The queries of a partition, except for read-only txns and reservations (see ``machine``).
 
 Queries read the applied state after its rows are written to the engine. Single keys and pages of
 leases are returned immediately. A range becomes a ``RangeScan``, which reads a large range in
 several steps so that it does not block the event loop.
 
-``history`` and ``scan`` implement past revisions and pagination. Authorization and read consistency
-are handled earlier, in ``replica/reads.py``.
+``history`` and ``scan`` implement past revisions and pagination. A query has already been
+authorized by ``replica/requests.py``, and has waited for its read round, if any, in
+``replica/reads.py``.
 """
 
 from itertools import islice
@@ -87,7 +88,6 @@ class Queries:
         self._timeline = TimelineQueries(versions, engine, config)
 
     def set_limits(self, config: Config) -> None:
-        """Switch to raised limits."""
         self._config = config
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
@@ -129,7 +129,7 @@ class Queries:
 
     def _check_locks(self, kind: str | None, query: Query, log_time: int) -> None:
         """Raise LOCKED, with `log_time` for the client's retry, if `query` reads the current value
-        of a key that is locked for writing.
+        of a key that is locked for writing, or asks to wait for prepared transactions that write.
         """
         try:
             if kind == "get" and not query.get.revision:
@@ -250,8 +250,8 @@ class Queries:
         start = b""
         end = b""
         total = None
-        # Only the first page of a list uses the tracked counts. A later page names a revision and
-        # starts at another key, so it uses `Marks` instead.
+        # Only the first page of a list uses the sizes that `Counts` keeps up to date. A later page
+        # names a revision and starts at another key, so it uses `Marks` instead.
         if is_counted and is_current:
             start, end = table_range(versions.space, Table.CURRENT, query.key, query.range_end)
             total = versions.counts.find(start, end)

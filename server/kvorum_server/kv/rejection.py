@@ -1,9 +1,9 @@
 """Expected errors of commands and queries.
 
-A rejection is an ordinary result: it depends only on replicated state, is stored in the client's
-session and is sent to the client. Inside the state machine it is an exception, so that a txn can
-abort in any operation. The module ``machine`` converts it to a Result. Any other exception is a bug
-and stops the node.
+A rejection is an ordinary result. For an applied command, it depends only on replicated state, and
+is stored for retries like any other result. Inside the state machine, a rejection is an exception,
+so that a txn can abort in any operation. The module ``machine`` converts it to a Result. Any other
+exception is a bug and stops the node.
 
 Replicas compare hashes of their stored data, which includes the messages of rejected commands. A
 message must therefore be identical on replicas that run different releases. New wording may be used
@@ -21,6 +21,9 @@ class Rejection(Exception):
 
     `legacy_message` is the wording of `message` up to kvorum 0.2, and `level_6_message` up to 0.4.
     Never edit them, because old and new replicas must store identical results during an upgrade.
+
+    `oldest_revision` accompanies COMPACTED. `rule` names the violated limit or rule, so that a
+    client need not parse the message.
     """
 
     def __init__(
@@ -39,7 +42,6 @@ class Rejection(Exception):
         self._level_6_message = level_6_message
 
     def result(self) -> Result:
-        """Return a Result that carries this error."""
         return Result(error=self.error)
 
     def stored_result(self, level: int) -> bytes:

@@ -37,10 +37,11 @@ Terms in the list above:
 * A *chunk* is one row of the event table. The events of one entry are packed into one or more
   numbered chunks.
 * A *version* is a header followed by a key's value. The header holds the create and mod revisions,
-  the key's write counter (etcd's ``version`` field), the lease id, and the chunk number and offset
-  of the event that wrote the value.
-* A *summary* holds only the first four fields of that header. Large values are replaced by a
-  summary or, in any version, by a *reference* to the value table (see ``large_values``).
+  the *version counter* (etcd's ``version`` field), the lease id, and the chunk number and offset of
+  the event that wrote the value.
+* A *summary* holds only the first four fields of that header. It is the current row of a large
+  value that was written at feature level 5. A large value written at a later level is in the value
+  table, and its versions hold only a *reference* to it (see ``large_values``).
 * An *owner* is the id of the user that created a session or lease. It is absent if there was no
   authenticated user.
 * *acknowledged_below* is the sequence number below which a session's client has received all
@@ -57,7 +58,7 @@ Terms in the list above:
 * The *cleanup cursor* records how far compacted history has been deleted.
 
 A current row and its event contain identical copies of the version, unless the row is a summary. A
-delete creates an event with write counter 0 and no value.
+delete creates an event with version counter 0 and no value, and a *tombstone* in the history table.
 
 A small value is stored twice: as the current version and in its event. When the value is
 replaced, its history row normally holds only a *pointer*: the chunk and offset of that event, and
@@ -129,7 +130,9 @@ LEASE_ROW: Final = struct.Struct(">qq??")
 """A lease row: TTL (ms), deadline, and whether the lease is ending and private."""
 
 TTL_INDEX: Final = struct.Struct(">QQ")
-"""A ``TtlIndex`` key: a deadline or an owner, and a lease id. (0, owner) stores a count."""
+"""The key of a ``TtlIndex`` row: (deadline, lease id) or (owner, lease id). The row with the key
+(0, owner) in the table of owners holds the number of that owner's indexed leases.
+"""
 
 TTL_COUNT: Final = struct.Struct(">Q")
 
@@ -182,7 +185,6 @@ def encoded_owner(owner: int) -> bytes:
 
 
 def mod_revision(version: bytes) -> int:
-    """Return the revision that wrote `version`."""
     # The mod revision is the second field of `VERSION`.
     revision: int = REVISION.unpack_from(version, 8)[0]
     return revision

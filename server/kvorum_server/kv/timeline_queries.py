@@ -27,11 +27,14 @@ from kvorum_server.types import TO_THE_END
 
 
 class Moment(NamedTuple):
-    """The last revision of a log entry, with the fields of its trailer. 0 means unknown."""
+    """A log entry that wrote keys. A field is 0 if it is unknown."""
 
     revision: int = 0
+    """The last revision that the entry wrote."""
     time_us: int = 0
+    """The entry's Unix time."""
     run_start: int = 0
+    """The first revision of the entry's run (see ``timeline``)."""
 
 
 def _has_transaction(trailer: EventTrailer, until_us: int) -> bool:
@@ -115,7 +118,8 @@ class TimelineQueries:
                 if not query.keys_only:
                     version = values.complete(current + escape(key), version)
                 size = len(key) + (0 if query.keys_only else len(version))
-                # One read beyond the limit is allowed, so that every page has at least one change.
+                # Reading a large value costs `READ_ROWS`. One read beyond the limit is allowed, so
+                # that every page has at least one change.
                 is_slow = values.reads * READ_ROWS > self._config.scan_slice_rows + READ_ROWS
                 if 0 < query.limit <= len(page.changes) or is_slow or not budget.take(size):
                     page.cursor = CURSOR.pack(name, index + 1)  # this event has not been listed
@@ -129,8 +133,8 @@ class TimelineQueries:
         """Return the revision that was current at ``query.time_us``, unless that is uncertain.
 
         The runs (see ``timeline``) are searched newest first. If their times contradict each other,
-        the result instead names a *misdated* revision and the range in which the wanted revision
-        lies.
+        the result instead names a revision whose time is probably wrong, and the range in which the
+        wanted revision lies.
         """
         result = Result()
         answer = result.time
@@ -191,7 +195,7 @@ class TimelineQueries:
 
     def _runs(self) -> Iterator[tuple[Moment, Moment]]:
         """Yield the first and the last readable entry of each run, newest run first. The number of
-        runs is limited, because each costs disk reads.
+        runs is limited, because each costs disk reads. The limit is at least two.
         """
         revision = self._versions.revision
         compacted = self._versions.compacted_revision
