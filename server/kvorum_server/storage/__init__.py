@@ -1,1 +1,1 @@
-"""Durable storage: the write-ahead log, the engine, and the disk interface beneath them."""
+"""Durable storage: the write-ahead log, the engine and its rows, and the data directory."""

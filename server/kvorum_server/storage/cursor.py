@@ -17,7 +17,7 @@ TOMBSTONES_MAX = 100
 
 Row: TypeAlias = tuple[bytes, bytes]
 Present: TypeAlias = Callable[[], Gaps | None]
-"""Returns the *gaps*, which are empty key ranges that a scan may skip. Returns None after a write,
+"""Returns the empty key ranges that a scan may skip (see ``gaps.py``). Returns None after a write,
 because the gaps may no longer match the scan's view.
 """
 
@@ -25,8 +25,8 @@ because the gaps may no longer match the scan's view.
 class Cursor:
     """A pair of RocksDB iterators that read the same point-in-time view of the database.
 
-    The storage engine calls :meth:`release` on every cursor before it closes the database. Using a
-    released cursor is a bug and raises AttributeError.
+    :meth:`pin` calls `create` to get ``iterator``. `fail` converts an error of RocksDB to the
+    exception to raise.
     """
 
     __slots__ = ("__weakref__", "_create", "_fail", "bound", "iterator", "limited", "moves")
@@ -42,7 +42,7 @@ class Cursor:
         self.iterator: RdictIter
         """The iterator that steps over any number of tombstones. It exists after :meth:`pin`."""
         self.limited = limited
-        """The iterator that stops after TOMBSTONES_MAX consecutive deleted keys (tombstones)."""
+        """The iterator that stops after TOMBSTONES_MAX consecutive tombstones."""
         # RocksDB holds only a pointer to these bytes, so the cursor must keep them alive.
         self.bound = bound
         """The exclusive upper bound of both iterators. It keeps them from stepping over deleted
@@ -63,7 +63,7 @@ class Cursor:
             self._create = None
 
     def release(self) -> None:
-        """Free the iterators, which would otherwise keep the database open. Call at most once."""
+        """Free the iterators. Using them afterwards, or a second call, raises AttributeError."""
         if self._create is None:  # `pin` has created `iterator`
             del self.iterator
         self._create = None

@@ -177,7 +177,7 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raise IncompleteDirectory if the database names another owner than the log's `identity`."""
+    """Raise IncompleteDirectory if the database belongs to a node other than `identity`."""
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
@@ -336,7 +336,7 @@ def _move(data: Path, part: str, target: Path) -> None:
 
 
 def mark_state_corrupt(data: Path, damage: StorageError) -> None:
-    """Mark the database as corrupt, for the node's next start. Raise OSError."""
+    """Mark the database as corrupt, for the node's next start. Raise OSError if that fails."""
     write_durably(data / STATE_DIRECTORY / DAMAGE_FILE, f"{damage}\n".encode())
 
 
@@ -349,7 +349,7 @@ def recorded_corruption(state: Path) -> str:
 
 def dismiss_corruption(state: Path) -> None:
     """Rename the saved error in `state` to UNCONFIRMED_FILE, so that it no longer marks the
-    database as corrupt. Raise OSError.
+    database as corrupt. Raise OSError if that fails.
     """
     if (state / DAMAGE_FILE).exists():
         os.replace(state / DAMAGE_FILE, state / UNCONFIRMED_FILE)
@@ -381,8 +381,8 @@ def quarantine_state(data: Path, damage: StorageError, lost: Collection[int]) ->
     replica's state as lost.
 
     The database's directory is normally renamed. If it is a mount point, the files move into a
-    subdirectory of it instead. The node keeps its identity, and gets new data from its peers (see
-    ``node/state_opening.py``).
+    subdirectory of it instead. The node keeps its identity, and rebuilds its state from its log or
+    its peers (see ``node/state_opening.py``).
     """
     mark_state_corrupt(data, damage)
     state = data / STATE_DIRECTORY
@@ -426,7 +426,7 @@ def _quarantine_path(data: Path) -> Path:
     if not existing:
         return data / "quarantine-1"
     newest = existing[-1]
-    # The write-ahead log is moved last. If it is missing here, a crash interrupted the previous
+    # The write-ahead log is moved last. If `newest` has no log, a crash interrupted the previous
     # move, so continue that move into the same directory.
     if not (newest / LOG_DIRECTORY).exists():
         return newest

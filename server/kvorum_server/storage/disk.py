@@ -10,8 +10,8 @@ from typing import Protocol
 
 
 class NoSpaceLeft(OSError):
-    """A file operation failed because the disk is full. The node then rejects new work, but still
-    serves requests that free space.
+    """A file operation failed because the disk is full. A running node tolerates this error when it
+    allocates a segment, but not when it writes to one.
     """
 
 
@@ -31,7 +31,7 @@ class DiskFile(Protocol):
         ...
 
     def evict(self) -> None:
-        """Let the next read of synced data come from the device instead of a cache."""
+        """Make the next read of synced data come from the device, if the system supports that."""
         ...
 
     def size(self) -> int:

@@ -1,9 +1,11 @@
 """Computes the disk space that the engine must reserve, so that compaction never fills the disk.
 
-A compaction writes its output before it deletes its input. Reserving that space ensures that
-deleted rows can always be reclaimed. The estimate is the largest compaction that the current files
-and memtables allow. Level 0 files overlap and are compacted together. A file on another level is
-compacted with the files that it overlaps on the next level.
+A compaction writes its output before it deletes its input. Reserving space for the output ensures
+that deleted rows can always be reclaimed. The reserved space is that of the largest compaction that
+the current files and memtables allow. Level 0 files overlap and are compacted together. A file on
+another level is compacted with the files that it overlaps on the next level.
+
+``SpaceStatus`` and ``resume_bytes`` describe the remaining space, for ``multigroup/space.py``.
 """
 
 from bisect import bisect_left, bisect_right
@@ -17,14 +19,16 @@ class SpaceStatus(NamedTuple):
     """A node's disk space at the last tick, as published by ``multigroup/space.py``."""
 
     is_full: bool = False
+    """True from when ``free_bytes`` falls below ``disk_reserve_bytes`` until it reaches
+    ``resume_bytes``.
+    """
     free_bytes: int = 0
-    """The space for new data."""
+    """The space for new data (see ``Ticked.free_bytes``)."""
     resume_bytes: int = 0
-    """The value of ``free_bytes`` at which a full disk accepts writes again."""
     quota_rejection: str | None = None
     """The error message for writes that add data, or None while the quota permits them."""
     retains_too_much: bool = False
-    """Whether the retained log segments exceed their budget."""
+    """Whether the log segments that are kept for lagging followers use too much space."""
     engine_is_behind: bool = False
     """Whether the engine has too many rows that await a flush or a compaction."""
 

@@ -1,7 +1,6 @@
 """The interface of the storage engine: a sorted key-value store that holds the replicas' data.
 
-A key-value pair is called a *row*. One engine serves all replicas of a node. Each row key starts
-with a four-byte integer, the *space*, which identifies the replica that owns the row.
+One engine serves all replicas of a node. ``rows.py`` defines the layout of its keys.
 
 The node writes the changed rows and the applied log indexes of all its replicas in one atomic
 batch, so the data always matches the applied index. A crash can lose only the most recent batches,
@@ -56,7 +55,7 @@ class RowSource(Protocol):
 
 
 class EngineSnapshot(Protocol):
-    """A read-only, point-in-time view of the engine. It costs nothing until the next write."""
+    """A read-only, point-in-time view of the engine."""
 
     def clock(self) -> float:
         """See ``Engine.clock``."""
@@ -79,7 +78,7 @@ class Engine(Protocol):
     """A sorted map from byte keys to byte values.
 
     Only ``flush``, ``can_flush`` and ``get_many`` may run outside the node's main thread. A failed
-    read or write raises :class:`~.errors.EngineDamage`, which stops the process.
+    read or write raises :class:`~.errors.EngineDamage`, which stops a running node.
 
     Scans and snapshots do not see later writes, so a long read can pause while the node does other
     work. Use a snapshot if several scans must see the same data. Release both after use, because
@@ -114,11 +113,11 @@ class Engine(Protocol):
         ...
 
     def snapshot(self) -> EngineSnapshot:
-        """Return a view that later writes do not change."""
+        """Return a view that later writes do not change. It costs nothing until the next write."""
         ...
 
     def bulk_snapshot(self) -> EngineSnapshot:
-        """Like ``snapshot``, for scans of whole tables. They read ahead and bypass the cache."""
+        """Return a snapshot whose scans read ahead and bypass the cache, to read whole tables."""
         ...
 
     def flush(self) -> None:
@@ -130,7 +129,10 @@ class Engine(Protocol):
         ...
 
     def take_dropped_bytes(self, live_spaces: Collection[int]) -> int:
-        """Estimate the size in the files of the spaces that were dropped since the last call."""
+        """Estimate how many bytes of the files belong to the spaces dropped since the last call.
+
+        `live_spaces` are the spaces that are still in use, and that share those files.
+        """
         ...
 
     def spaces(self) -> list[int]:
@@ -140,7 +142,11 @@ class Engine(Protocol):
     def stats(self) -> EngineStats: ...
 
     def pressure(self) -> float:
-        """Return the backlog of flushes and compactions, from 0 to 1. Writes are rejected at 1."""
+        """Return the backlog of flushes and compactions, from 0 to 1.
+
+        At 1, the node rejects clients' commands, except those marked as ``Proposed.urgent``.
+        ``write`` still succeeds.
+        """
         ...
 
     def data_size(self) -> DataSize:

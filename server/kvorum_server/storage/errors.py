@@ -36,7 +36,7 @@ class DirectoryInUse(StorageError):
 
 
 class DirectoryUnusable(StorageError):
-    """The operating system denies access to the data directory."""
+    """The data directory cannot be created, read, written or locked."""
 
     def __init__(
         self,
@@ -111,7 +111,8 @@ class NewerFormat(StorageError):
 class WalDamage(StorageError):
     """Durable data in the write-ahead log is missing or corrupt.
 
-    ``offset`` is the position in ``file`` of the first unreadable write.
+    ``offset`` is the position in ``file`` of the first invalid write, or 0 if the whole file is
+    missing or invalid.
     """
 
     def __init__(self, file: str, offset: int, reason: str) -> None:
@@ -124,7 +125,7 @@ class WalDamage(StorageError):
 
 
 class DiskFailure(StorageError):
-    """A log write or sync failed. The disk's contents are unknown, so the process must stop."""
+    """I/O on the log failed. The disk's contents are unknown, so the process must stop."""
 
     def __init__(self, problem: str, reason: str) -> None:
         super().__init__(
@@ -134,7 +135,7 @@ class DiskFailure(StorageError):
 
 
 class EngineDamage(StorageError):
-    """The engine read corrupt data, or failed to write or flush."""
+    """An operation of the engine failed. ``is_corruption`` distinguishes the causes."""
 
     def __init__(self, action: str, directory: str, reason: str) -> None:
         super().__init__(f"cannot {action} the state in {directory}: {reason}; check the disk")

@@ -38,14 +38,12 @@ class Extent:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the file, or 0 if it is not open."""
         return EXTENT_BYTES if self._file is not None else 0
 
     def write(self, boot: int, segment: int) -> bool:
-        """Record `segment` as the newest. If the disk is full, keep the old number and return
-        False.
+        """Durably record `segment` as the newest, and return True.
 
-        Raise OSError for other failures.
+        If the disk is full, keep the old number and return False. Raise OSError for other failures.
         """
         note = _NOTE.pack(boot, segment)
         try:

@@ -23,7 +23,7 @@ _FULL = (errno.ENOSPC, errno.EDQUOT)
 
 
 class LocalFile:
-    """An open file, accessed through its descriptor."""
+    """A ``DiskFile`` that is accessed through its descriptor."""
 
     __slots__ = ("_descriptor",)
 
@@ -42,7 +42,6 @@ class LocalFile:
             raise _translated(error) from error
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return `size` bytes from `offset`, or fewer at the end of the file."""
         parts = []
         while size > 0:
             part = os.pread(self._descriptor, size, offset)
@@ -54,19 +53,16 @@ class LocalFile:
         return b"".join(parts)
 
     def sync(self) -> None:
-        """Make all writes to this file durable. Releases the GIL."""
         if sys.platform == "darwin":
             full_sync(self._descriptor)
         else:
             os.fdatasync(self._descriptor)
 
     def evict(self) -> None:
-        """Drop the synced pages of this file from the page cache, where the system can."""
         if hasattr(os, "posix_fadvise"):
             os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def size(self) -> int:
-        """Return the length of the file in bytes."""
         return os.fstat(self._descriptor).st_size
 
     def close(self) -> None:
@@ -107,11 +103,7 @@ class FileDisk:
             raise
 
     def create(self, name: str, size: int) -> LocalFile:
-        """Create a file of `size` zero bytes. On a full disk, raise NoSpaceLeft and leave no file.
-
-        fallocate reserves the blocks up front, so that a full disk is detected before a record is
-        partly written.
-        """
+        """Allocate all blocks now, so that a full disk cannot leave a record partly written."""
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         if self.free_bytes() < size:
             # Check first: a failing fallocate would briefly take the last free blocks from other
@@ -130,7 +122,6 @@ class FileDisk:
         return LocalFile(descriptor)
 
     def open(self, name: str) -> LocalFile:
-        """Open an existing file. Raise FileNotFoundError if it is missing."""
         return LocalFile(os.open(self._path_of(name), os.O_RDWR | os.O_CLOEXEC))
 
     def rename(self, old: str, new: str) -> None:
@@ -138,7 +129,6 @@ class FileDisk:
         os.replace(self._path_of(old), self._path_of(new))
 
     def remove(self, name: str) -> None:
-        """Remove a file. Raise FileNotFoundError if it is missing."""
         os.unlink(self._path_of(name))
 
     def names(self) -> list[str]:
@@ -151,7 +141,6 @@ class FileDisk:
             )
 
     def sync_directory(self) -> None:
-        """Make earlier creations, renames and removals of files durable."""
         full_sync(self._directory)
 
     def free_bytes(self) -> int:
@@ -160,7 +149,6 @@ class FileDisk:
         return stats.f_bavail * stats.f_frsize
 
     def total_bytes(self) -> int:
-        """Return the size in bytes of the file system that holds this directory."""
         stats = os.fstatvfs(self._directory)
         return stats.f_blocks * stats.f_frsize
 

@@ -1,7 +1,7 @@
 """Tracks the metadata that results from replaying the records of the write-ahead log.
 
 This metadata is called the *live state*. It is everything that the log stores except the entries.
-It includes the node's identity and, for each replica:
+It includes the node's identity, the bootstrap record and, for each replica:
 
 - The term, vote and commit index.
 - The first and last index of its log.
@@ -98,8 +98,8 @@ class LogState:
     ``boot`` is the number of times that the node has started. ``retired`` maps each group to the
     highest id among its replicas that were deleted from this node.
 
-    A running node updates this object with each record that it appends, and saves a copy at the
-    beginning of each log segment. Recovery applies the same records and reaches the same state.
+    A running node updates this object with each record that it appends. Recovery applies the same
+    records and reaches the same state.
 
     The method :meth:`contradiction` checks a record before it is applied. A conflict is a bug if
     the record is being written, and corruption if it is being read. In this example, the record of
@@ -386,7 +386,6 @@ class LiveEntries:
         self._segments[segment] = {}
 
     def forget(self, segment: int) -> None:
-        """Stop tracking the deleted `segment`."""
         del self._segments[segment]
         self.ends.pop(segment, None)
 

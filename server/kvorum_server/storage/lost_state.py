@@ -10,8 +10,9 @@ replica. If the node crashes while waiting for a snapshot, the replica is theref
 after the restart, and never serves partial data.
 
 The snapshot never arrives if all replicas of the group have lost their state. The quarantined
-database therefore remains a fallback. After a read error, each later start copies back the states
-that are now readable there (``take_back``). ``kvorum-server recover`` can salvage the others.
+database therefore remains a fallback. If it was quarantined because of a read error, each later
+start copies back the states that are now readable there (``take_back``). ``kvorum-server recover``
+can salvage the others.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -81,7 +82,8 @@ def take_back(
     """Copy to `engine` each lost state that is readable in the quarantined database `old`, and that
     would otherwise need a snapshot.
 
-    Skip the spaces in `lost`. Return `recovered`, updated with the states that were copied.
+    `lost` lists the spaces of `old` whose rows may be wrong; they are skipped. Return `recovered`,
+    updated with the states that were copied.
     """
     replicas = dict(recovered.replicas)
     records = list(recovered.unwritten)

@@ -1,9 +1,8 @@
 """A compaction of the whole RocksDB database that returns the space of deleted rows immediately.
 
-RocksDB fails permanently if a compaction runs out of space, and a compaction writes its output
-before it deletes its input. The files are therefore compacted one key range at a time, in steps
-that fit in the free space. RocksDB starts each step with a flush, so the rows that are held in
-memory (see ``space_guard.py``) must fit too.
+A compaction needs free space for its output (see ``disk_space.py``). The files are therefore
+compacted one key range at a time, in steps that fit in the free space. RocksDB starts each step
+with a flush, so the rows that are held in memory (see ``space_guard.py``) must fit too.
 """
 
 import contextlib
@@ -19,8 +18,8 @@ from kvorum_server.storage.disk_space import TableFile
 from kvorum_server.storage.space_guard import FLUSH_SLACK_BYTES, ROW_OVERHEAD_BYTES, SpaceGuard
 
 RANGE_BYTES_MAX = 256 * MIB
-"""The approximate size of the files that one step rewrites, at most. RocksDB can run its automatic
-compactions after each step.
+"""The approximate limit on the size of the files that one step rewrites. RocksDB can run its
+automatic compactions after each step.
 """
 
 START_SECONDS = 0.1
@@ -47,7 +46,7 @@ class ManualCompaction:
         """The disk space that the current step may need, and that new data must not use."""
 
     def run(self, free_bytes: Callable[[], int], space: SpaceGuard) -> bool:
-        """Compact the database. Return False if that was cancelled or ran out of disk space.
+        """Compact the database. Return False if that was cancelled, failed or lacked space.
 
         `free_bytes` returns the free disk space.
         """
@@ -62,8 +61,8 @@ class ManualCompaction:
     def cancel(self) -> bool:
         """Abort a running compaction, wait for ``run`` to return, and prevent further runs.
 
-        Return whether one was running. In that case RocksDB has flushed its memtables and stopped
-        all background work permanently, so the database must be closed.
+        Return whether a compaction was running. In that case RocksDB has flushed its memtables and
+        stopped all background work permanently, so the database must be closed.
         """
         self._is_cancelled = True
         was_running = self._running.locked()
@@ -95,6 +94,8 @@ class ManualCompaction:
             usable = free - held - space.compaction_bytes()
             wide = None if usable > 0 else space.file_to_split(free - held)
             if usable > 0:
+                # Leave a wide margin: a step also rewrites files that only partly overlap its
+                # range, and new writes need space too.
                 self.reserved_bytes = min(RANGE_BYTES_MAX, usable // 4)
                 first = start
                 last = self._last_key(start, self.reserved_bytes)
@@ -106,8 +107,8 @@ class ManualCompaction:
                 first = last = wide.first + bytes(16) + os.urandom(16)
                 self._database.delete(first)
             elif self._rows_fit((free - space.flush_bytes() - FLUSH_SLACK_BYTES) // 2):
-                # The estimate counts input files, but deleted rows are not written again. So if few
-                # rows remain, the whole database can be compacted in one step.
+                # `compaction_bytes` counts input files, but deleted rows are not written again. If
+                # the remaining rows fit in half of the free space, compact everything in one step.
                 first, last = b"", None
             else:
                 return False
@@ -122,7 +123,11 @@ class ManualCompaction:
         return False
 
     def _step(self, first: bytes, last: bytes | None, space: SpaceGuard, held_bytes: int) -> bool:
-        """Compact a range. Return False instead if the held rows have outgrown `held_bytes`."""
+        """Compact the keys from `first` to `last` (None for no limit), and return True.
+
+        The step was planned for `held_bytes` of held rows. Return False without compacting if they
+        have since grown by more than half of the margin ``FLUSH_SLACK_BYTES``.
+        """
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())

@@ -32,15 +32,14 @@ class Overlay:
         self._rows: dict[bytes, bytes | None] = {}
         self._keys: list[bytes] | None = None
         self.prefetched: dict[bytes, bytes | None] | None = None
-        """Current rows that were read for the entry or query that is running, or None."""
+        """Rows that ``kv/prefetch.py`` has read in advance for the running entry or query."""
         self.prefetched_ranges: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] | None = None
-        """Likewise, all rows of some ranges, by (start, end)."""
+        """The key ranges that were read in advance, each with all its rows, by (start, end)."""
 
     def __len__(self) -> int:
         return len(self._rows)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of `key`, or None if it is absent."""
         # Most lookups miss, and catching KeyError would cost three times as much.
         if key in self._rows:
             return self._rows[key]
@@ -56,13 +55,11 @@ class Overlay:
         return self.engine.peek(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a row."""
         if self._keys is not None and key not in self._rows:
             insort(self._keys, key)
         self._rows[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Delete a row if it exists."""
         if self._keys is not None and key not in self._rows:
             insort(self._keys, key)
         self._rows[key] = None

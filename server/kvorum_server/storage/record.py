@@ -2,7 +2,7 @@
 
 A *record* is one durable fact about a replica or the node. The log stores records in order, and
 recovery applies them in that order (``log_state.py``). This module defines only the record bodies;
-``wal.py`` describes the files.
+``segment.py`` defines the files.
 
 A record is stored as *kind*, *group*, *replica* and *body*. Group and replica are 0 in records
 about the node. Integers are little-endian and have 8 bytes unless noted. Configurations and the
@@ -27,9 +27,9 @@ bootstrap record are deterministically serialized protobuf messages::
 *boot* counts the node's starts. *stamp* is an entry's log time. *level* is the feature level with
 which the entry must be applied.
 
-Kinds 10 to 12 are internal to the log (``wal.py``). Existing kinds and layouts never change, which
-a golden test checks. A new one requires a new segment format number. Format 2 added kinds 13 to 16;
-only ``kvorum-server recover`` writes 13 and 14.
+Kinds 10 to 12 are the claims and segment headers that ``segment.py`` writes. Existing kinds and
+layouts never change, which a golden test checks. A new kind or layout requires a new segment format
+number. Format 2 added kinds 13 to 16; only ``kvorum-server recover`` writes 13 and 14.
 
 Decoding treats its input as untrusted: it returns a record or raises :class:`CorruptRecord`.
 """
@@ -71,7 +71,7 @@ def checksum_warning(implementation: str = implementation) -> str | None:
 
 
 class RecordKind(enum.IntEnum):
-    """The type of a record. The values are stored, so never renumber them. 0 ends the log."""
+    """The type of a record. The values are stored, so never renumber them. 0 is not used."""
 
     NODE_IDENTITY = 1
     BOOTSTRAP = 2
@@ -175,7 +175,7 @@ class LogCut:
     """Records that a replica has discarded its log entries up to ``index`` (log compaction). The
     state that results from those entries is already on disk.
 
-    ``configuration`` is the group's membership at ``index``.
+    ``term``, ``stamp`` and ``configuration`` are the term, log time and membership at ``index``.
     """
 
     group: GroupId
@@ -201,7 +201,7 @@ class EntrySkipped:
     """Records that a replica must treat its log entry at ``index`` as a no-op. This applies only if
     the entry's :func:`entry_checksum` equals ``checksum``.
 
-    An operator writes the same record on every node.
+    An operator writes the same record on every node that holds the group.
     """
 
     group: GroupId
@@ -215,9 +215,8 @@ class ClusterRecovered:
     """Records a disaster recovery. This node's cluster lost its majority, and the node became the
     first member of a new cluster.
 
-    ``bootstrap`` holds the new cluster's initial settings, as a serialized ``peer_pb2.Bootstrap``.
-    They include a new cluster id, so that remaining nodes of the old cluster are never mistaken for
-    members.
+    ``bootstrap`` is the new cluster's serialized bootstrap record. It has a new cluster id, so that
+    remaining nodes of the old cluster are never mistaken for members.
     """
 
     bootstrap: bytes

@@ -48,9 +48,9 @@ _UNREADABLE = "data that was synced to disk is corrupt or missing"
 class RecoveredReplica:
     """One replica's metadata and entries, as read at startup.
 
-    ``log_start`` is the index and term of the last compacted entry, at which the membership is
-    ``configuration``. ``entries`` follows it without gaps. The other fields are those of
-    ``ReplicaState``.
+    ``log_start`` is the index and term of the last compacted entry. ``log_start_stamp`` and
+    ``configuration`` are the log time and membership at that entry. ``entries`` has all later
+    entries. The other fields are those of ``ReplicaState``.
     """
 
     group: GroupId
@@ -70,9 +70,10 @@ class RecoveredReplica:
 class Recovered:
     """The contents of the write-ahead log at startup.
 
-    ``fresh`` is true if the directory was empty. ``retired`` maps each group to the highest removed
-    replica id. ``torn_bytes`` of unacknowledged writes were truncated. ``end`` is where the log
-    ended when it was opened.
+    ``fresh`` is true if the directory had no log. ``boot`` counts the node's starts, including this
+    one. ``retired`` maps each group to the highest removed replica id. ``torn_bytes`` is the size
+    of the unacknowledged writes that were truncated. ``end`` is where the log ended when it was
+    opened.
     """
 
     identity: NodeId
@@ -94,7 +95,7 @@ class FoundLog:
     """A log that has been read and repaired.
 
     New records go to the last of ``segments``. ``spares`` are the empty, preallocated segments that
-    follow it. ``end`` and ``claim`` are as in ``LogReader``.
+    follow it. ``torn_bytes`` is as in ``Recovered``, and the other fields are as in ``LogReader``.
     """
 
     state: LogState
@@ -164,6 +165,7 @@ class LogReader:
     live: LiveEntries = field(default_factory=LiveEntries)
     entries: dict[GroupId, list[Entry]] = field(default_factory=dict)
     writes: int = 0
+    """The number of replayed writes, not counting the first of each segment."""
     end: Position = _NOWHERE
     claim: Position = _NOWHERE
     suspect: tuple[str, int, str] | None = None
@@ -174,7 +176,7 @@ class LogReader:
     """
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:
-        """Read all segments without changing them, and return the open files, oldest first.
+        """Read all segments, and return the open files, oldest first.
 
         Call ``advanced(files_read, files_total)`` after each file. On failure, close all files and
         raise WalDamage, NewerFormat or OSError.
@@ -298,9 +300,7 @@ class LogReader:
         self.state.apply(record)
 
     def _check_claims(self) -> None:
-        """Raise WalDamage if synced data is missing from the write-ahead log. Every write records
-        how far the log had been synced, and the readable log must reach the highest such position.
-        """
+        """Raise WalDamage if synced data is missing."""
         if self.claim <= self.end:
             return
         # Report the end of the replay, unless the lost data reaches into a later segment.

@@ -41,11 +41,14 @@ class RetainedSegments:
         """The size of each retained segment, by number."""
         self.size_bytes = 0
         self.needed_after: Mapping[GroupId, int] = {}
-        """For each group with a lagging follower, the index after which it needs entries."""
+        """For each group with a lagging follower, the index after which entries must be kept."""
 
     def retain_or_remove(self, segment: SegmentFile) -> None:
-        """Take `segment` out of the log. The caller must sync the directory."""
-        with suppress(FileNotFoundError):  # the log also supersedes a segment that is missing
+        """Retain `segment` if a follower needs it, or else delete it.
+
+        The caller must sync the directory.
+        """
+        with suppress(FileNotFoundError):  # a lost file; see `WriteAheadLog.supersede`
             if self._is_needed(segment.number):
                 self._disk.rename(segment.name, retained_name(segment.number))
                 self.sizes[segment.number] = segment.size_bytes
@@ -71,7 +74,7 @@ class RetainedSegments:
 
 
 class SegmentRead:
-    """Completes `reads` from the writes of an open segment, which end at the offset `end`.
+    """Reads the entries that `reads` request from the segment `number`, up to the offset `end`.
 
     `highest` has each group's last index in the segment, not counting overwritten entries.
     """

@@ -76,18 +76,18 @@ END = space_prefix(RESERVED_SPACE) + b"\xff"
 """A key greater than every row key."""
 
 IMMUTABLE_MEMTABLES_MAX = 6
-"""Writes are rejected when this many memtables are waiting for a flush."""
+"""``pressure`` reaches 1 when this many memtables await a flush."""
 
 LEVEL_0_FILES_MAX = 36
-"""The number of RocksDB level 0 files at which writes are rejected until compaction catches up.
-More files would slow down reads, because a read must check all level 0 files.
+"""The number of RocksDB level 0 files at which ``pressure`` reaches 1. More files would slow down
+reads, because a read must check all level 0 files.
 """
 
 OPEN_FILES_MAX = 1024
 """An open file keeps its index and filter in memory, up to 0.7 MB for a file of 64 MB."""
 
 READAHEAD_BYTES = 256 * KIB
-"""The size of a bulk scan's reads. It has one buffer for each level and each level 0 file."""
+"""The size of a bulk scan's reads. A scan has one such buffer per level and level 0 file."""
 
 NO_SPACE = os.strerror(errno.ENOSPC)
 """The operating system's message, which RocksDB includes when the disk is full."""
@@ -110,15 +110,10 @@ class RocksEngine:
     background work falls behind, which would block the event loop. These stalls are disabled, and
     ``pressure`` reports the backlog instead.
 
-    An open iterator would keep the database open after ``close``. Every iterator therefore belongs
-    to a ``Cursor``, which the engine can release even while a caller holds the scan or snapshot.
+    The engine does not repair corruption; see ``node/state_opening.py``.
 
-    The key prefix ``RESERVED_SPACE`` holds only the storage format version. The engine does not
-    repair corruption. It raises EngineDamage, the process stops, and the node later gets new data
-    from its peers.
-
-    With `is_salvage`, the database opens even if a table is missing or unreadable. Only the reads
-    that need that table then fail.
+    With `is_salvage`, the database opens even if an SST file is missing or unreadable. Only the
+    reads that need that file then fail.
 
     Raises:
         DirectoryInUse: Another process has the directory open.
@@ -164,7 +159,6 @@ class RocksEngine:
             raise
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value stored under `key`, or None if the key is absent."""
         try:
             value: bytes | None = self._database.get(key)
         except Exception as error:
@@ -172,7 +166,6 @@ class RocksEngine:
         return value
 
     def peek(self, key: bytes) -> tuple[bool, bytes | None]:
-        """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
         # rocksdict leaks 32 bytes if it is asked to fetch the value of an absent key.
         if not self._database.key_may_exist(key):
             return True, None
@@ -183,7 +176,6 @@ class RocksEngine:
         return not may_exist or value is not None, value
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the value of each key. Releases the GIL; other threads may call it too."""
         try:
             values: list[bytes | None] = self._database.get(keys)  # type: ignore[arg-type, assignment]
         except Exception as error:
@@ -193,7 +185,6 @@ class RocksEngine:
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate lazily over the rows in [start, end) as of this call, optionally in reverse."""
         start = self._gaps.forwards(start)
         end = self._gaps.backwards(end)
         if start >= end:
@@ -205,7 +196,6 @@ class RocksEngine:
         return walker(cursor, start, lambda: self._gaps if self._writes == writes else None)
 
     def write(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Write `rows` atomically; None deletes a row. Durable after the next flush."""
         self._pin_snapshots()
         batch = WriteBatch(raw_mode=True)
         put = batch.put
@@ -244,11 +234,9 @@ class RocksEngine:
             self._space.count_held(rows)
 
     def snapshot(self) -> "RocksSnapshot":
-        """Return a view that later writes do not change."""
         return RocksSnapshot(self, self._unpinned)
 
     def bulk_snapshot(self) -> "RocksSnapshot":
-        """Like ``snapshot``, for scans of whole tables. They read ahead and bypass the cache."""
         snapshot = self.snapshot()
         self._unpinned.discard(snapshot)
         snapshot.pin(self._cursor(), self._cursor(is_bulk=True))
@@ -282,7 +270,7 @@ class RocksEngine:
         in its own thread; it does not block reads and writes.
 
         `free_bytes` returns the free disk space. Return False if the compaction stopped early,
-        because that space is too small or the engine was closed.
+        because that space is too small, RocksDB failed or the engine was closed.
         """
         return self._manual_compaction.run(free_bytes, self._space)
 
@@ -302,10 +290,7 @@ class RocksEngine:
         self._dropped.append(space)
 
     def take_dropped_bytes(self, live_spaces: Collection[int]) -> int:
-        """Estimate the size in the files of the spaces that were dropped since the last call.
-
-        A file is assumed to be divided equally among the `live_spaces` in its key range.
-        """
+        """Estimate the size by dividing each file equally among the spaces in its key range."""
         dropped = self._dropped
         if not dropped:
             return 0
@@ -335,7 +320,6 @@ class RocksEngine:
         return spaces
 
     def stats(self) -> EngineStats:
-        """Return the disk and memory use."""
         number = self._database.property_int_value
         return EngineStats(
             disk_bytes=number("rocksdb.total-sst-files-size") or 0,
@@ -345,7 +329,6 @@ class RocksEngine:
         )
 
     def pressure(self) -> float:
-        """See ``Engine``."""
         immutable = self._database.property_int_value("rocksdb.num-immutable-mem-table") or 0
         level_0 = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
         if self._space.is_paused:
@@ -353,7 +336,6 @@ class RocksEngine:
         return min(1.0, max(immutable / IMMUTABLE_MEMTABLES_MAX, level_0 / LEVEL_0_FILES_MAX))
 
     def data_size(self) -> DataSize:
-        """Return the size of the current database files, and of the rows that await a flush."""
         file_bytes = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
         # Use the lower of two upper bounds. The byte counters ignore RocksDB's automatic flushes,
         # and `flush_bytes` includes the memtable's Bloom filter.
@@ -377,6 +359,7 @@ class RocksEngine:
         unreserved = free_bytes - self._manual_compaction.reserved_bytes
         usable = self._space.adjust(unreserved, has_readers=bool(self._cursors))
         usable = max(0, usable - incoming_bytes)
+        # Rows need space twice (see `write`), so check again when half of `usable` may be gone.
         self._unchecked_bytes = max(FLUSH_SLACK_BYTES, usable // 4)
         # The minimum of 1 starts holding when no space is usable, even if the reserve is 0.
         must_hold = self._free_bytes is not None and usable < max(1, self._reserve_bytes)
@@ -402,7 +385,6 @@ class RocksEngine:
                 raise _failure("change", self._directory, error) from error
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Return whether the rows in RocksDB's memtables fit in `free_bytes` of disk space."""
         return self._space.can_flush(free_bytes)
 
     def close(self) -> None:
@@ -491,7 +473,8 @@ class RocksSnapshot:
 
     Until the next write to the engine, the snapshot reads directly from the engine. Just before
     that write, the engine creates a RocksDB iterator for the snapshot. An iterator sees the data as
-    of its creation, so the snapshot uses that iterator for all later reads.
+    of its creation, so the snapshot uses that iterator for all later reads. A bulk snapshot gets
+    its iterators immediately.
     """
 
     # The snapshots of rocksdict, the Python binding of RocksDB, cannot be used here. Their point
@@ -509,7 +492,6 @@ class RocksSnapshot:
         unpinned.add(self)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value stored under `key` in this snapshot, or None if the key is absent."""
         assert not self._closed, "read from a closed snapshot"
         cursor = self._cursor
         if cursor is None:
@@ -525,14 +507,12 @@ class RocksSnapshot:
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate lazily over the rows in [start, end), in key order or in reverse."""
         assert not self._closed, "read from a closed snapshot"
         if self._scan_cursor is None:
             return self._engine.scan(start, end, reverse=reverse)
         return walk_shared(self._scan_cursor, start, end, reverse)
 
     def close(self) -> None:
-        """Release the snapshot. Idempotent. Scans that have started may continue."""
         self._closed = True
         self._cursor = self._scan_cursor = None
         self._unpinned.discard(self)
@@ -655,5 +635,6 @@ def _set_background_work(options: Options) -> None:
     # the disk queue.
     options.set_bytes_per_sync(MIB)
     # Compacting history and sessions leaves long runs of tombstones, which a scan reads one by one
-    # (57 ms for 300,000). Compact a file immediately if a window of 1,024 rows is mostly deletions.
+    # (57 ms for 300,000). Compact a file immediately if 768 of 1,024 consecutive rows are
+    # deletions.
     options.add_compact_on_deletion_collector_factory(1024, 768, 0.0)

@@ -24,18 +24,19 @@ from kvorum_server.storage.errors import NewerFormat, StorageError
 ROWS_FORMAT: Final = 5
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
 
+# The next four constants name rows of `Table.META`.
 SWEEP: Final = b"sweep"
-"""The key suffix of the row that lists the rest of a large delete (``kv/commands/sweep.py``)."""
+"""The row that lists the rest of a large delete (``kv/commands/sweep.py``)."""
 
 HIDDEN: Final = b"hidden"
-"""The key suffix of the row with the revision of the last compaction through etcd's API."""
+"""The row with the revision below which the history is hidden from etcd's API."""
 
 RENEWED: Final = b"renewed"
-"""The key suffix of the row with the log time of the last keep-alive of a key with a TTL."""
+"""The row with the log time of the last keep-alive of a key with a TTL."""
 
 CLEARED: Final = b"cleared"
-"""The key suffix of the cleanup cursor. Each replica deletes compacted history at its own pace, so
-the state hash omits this row.
+"""The row that records how far compacted history has been deleted. Each replica deletes at its own
+pace, so the state hash omits this row.
 """
 
 PREFIX_BYTES: Final = SPACE_BYTES + 1
@@ -48,7 +49,11 @@ _META: Final = struct.Struct(">HQQQqq")
 
 
 class Table(enum.IntEnum):
-    """The kind of a row. The values are stored, so never renumber them."""
+    """The kind of a row. The values are stored, so never renumber them.
+
+    ``kv/rows.py`` describes a partition's tables. The tables from ``MEMBER`` on belong to the
+    catalog (``placement/catalog.py``).
+    """
 
     META = 0
     CURRENT = 1
@@ -170,11 +175,11 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
 
 @dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class MetaRow:
-    """The index, term and stamp of the last applied entry, and the current and compacted revisions
-    (0 in the catalog). It is written atomically with each entry's changes.
+    """The index, term and log time of the last applied entry, and the current and compacted
+    revisions (0 in the catalog). It is written atomically with each entry's changes.
 
-    This row sorts first and starts with the row format, so that it can be checked before any other
-    row is read.
+    This row sorts first and starts with the row format, so that the format can be checked before
+    any other row is read.
     """
 
     index: int
@@ -206,7 +211,6 @@ class MetaRow:
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:
-        """Return the stored form: the row format, followed by the other fields."""
         return _META.pack(
             self.format, self.index, self.term, self.stamp, self.revision, self.compacted_revision
         )

@@ -68,7 +68,9 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class IntactWrite:
-    """A write whose checksums are valid. It ends at the offset ``end``."""
+    """A write whose checksums are valid. ``frames`` omits the claim frame, and ``end`` is the
+    offset after the write.
+    """
 
     claim: Position
     frames: list[Frame]
@@ -77,7 +79,7 @@ class IntactWrite:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFile:
-    """An open segment."""
+    """A segment and its file. The log closes the file when it no longer writes to the segment."""
 
     number: int
     file: DiskFile

@@ -21,7 +21,7 @@ class SegmentCheck:
         self._end = end
 
     def steps(self) -> Iterator[None]:
-        """Read the segment. Run this in a thread, and release the GIL at each step."""
+        """Read the segment. The caller iterates in a thread, and releases the GIL between steps."""
         try:
             with closing(self._open_file()) as file:
                 file.evict()  # verify the disk, because the next start may not have the cache

@@ -28,11 +28,13 @@ HELD_BYTES_MAX = 64 << 30
 """The largest memtable that RocksDB supports."""
 
 RESUME_MARGIN_BYTES = 64 * MIB
-"""The usable space above the reserve at which automatic flushes resume. No single write can use it
-up: it is enough to flush and compact the values that the largest delete copies into the history.
+"""The usable space above ``disk_reserve_bytes`` at which automatic flushes resume. No single write
+can use up this margin. The largest write is a delete that copies values into the history, and the
+margin is enough to flush and compact those values.
 """
 
 MEMTABLE_BLOOM_RATIO = 0.05
+"""The size of a memtable's Bloom filter, as a fraction of the memtable's size limit."""
 OPEN_FILES_MIN = 256
 """RocksDB may keep at least this many files open, whatever the limit of the process."""
 
@@ -69,7 +71,10 @@ class SpaceGuard:
         """Whether automatic compactions are disabled."""
 
     def adjust(self, free_bytes: int, *, has_readers: bool) -> int:
-        """Adapt compactions to `free_bytes`, and return the space that is left for new data."""
+        """Adapt compactions to `free_bytes`, and return the space that is left for new data.
+
+        `has_readers` is whether a scan or a snapshot has an open iterator.
+        """
         self._size_compactions(free_bytes)
         needed = self.compaction_bytes() if free_bytes < PLENTY_BYTES else 0
         left = free_bytes - needed
@@ -81,6 +86,7 @@ class SpaceGuard:
             # includes `flush_bytes`. Count the full size of the memtables, so that the result does
             # not fall when holding ends.
             left -= 2 * self._number("cur-size-all-mem-tables") - self.flush_bytes()
+        # Near the reserve, compact each level 0 file immediately. RocksDB's default waits for 4.
         is_low = left < 2 * self._config.disk_reserve_bytes
         self._change(
             level0_file_num_compaction_trigger=1 if is_low else 4,
@@ -94,7 +100,9 @@ class SpaceGuard:
         if self._step_bytes // 2 < step < 2 * self._step_bytes:
             return  # changing options is slow
         self._step_bytes = step
-        # The last term makes the files few enough to stay open, until they reach FILE_BYTES.
+        # A compaction reads whole files, so they must be much smaller than `step`. The last term
+        # keeps them large enough that RocksDB can have all of them open, until they reach
+        # FILE_BYTES.
         file_bytes = max(MIB, step // 8, self._number("live-sst-files-size") // OPEN_FILES_MIN)
         self._change(
             disable_auto_compactions="true",  # until the caller has checked that they fit
@@ -104,8 +112,10 @@ class SpaceGuard:
         )
 
     def hold(self, is_holding: bool) -> None:
-        """Start or end holding. A start disables automatic flushes from the next memtable on. After
-        the end, :meth:`resume_flushes` enables them again.
+        """Start or end holding.
+
+        Starting disables automatic flushes from the next memtable on. They stay disabled after
+        holding has ended, until :meth:`resume_flushes` enables them.
         """
         self._held = {}
         self._key_bytes = 0
@@ -152,7 +162,9 @@ class SpaceGuard:
         self.count_held({key: None for key in self._held if key.startswith(prefix)})
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Return whether a flush fits, and leaves space to compact the held values later."""
+        """Return whether a flush fits, and leaves twice the size of the held values as a margin for
+        compacting them later.
+        """
         return free_bytes >= self.flush_bytes() + 2 * self._value_bytes + FLUSH_SLACK_BYTES
 
     def flush_started(self) -> None:
@@ -179,7 +191,7 @@ class SpaceGuard:
         return self.flush_bytes() if self.is_holding else 0
 
     def compaction_bytes(self, *, is_split: bool = False) -> int:
-        """Return the free space that the largest possible compaction still needs."""
+        """Return the result of ``largest_compaction``, minus the output that is already on disk."""
         base_level = self._number("base-level")
         largest = largest_compaction(
             self._files(), self.flush_bytes(), base_level, self._step_bytes, is_split=is_split
@@ -187,7 +199,9 @@ class SpaceGuard:
         return max(0, largest - self._output_bytes())
 
     def file_to_split(self, free_bytes: int) -> TableFile | None:
-        """Return the widest file, if splitting wide files makes compactions fit in `free_bytes`."""
+        """Return the ``widest_file`` if compactions would fit in `free_bytes` once all such files
+        are split. Otherwise return None.
+        """
         fits = self.compaction_bytes(is_split=True) < free_bytes
         return widest_file(self._files()) if fits else None
 

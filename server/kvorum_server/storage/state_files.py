@@ -1,8 +1,8 @@
 """Reads the files of a closed RocksDB database without changing them, and repairs its MANIFEST.
 
 RocksDB and its binding create files even in read-only mode, and in normal mode delete the tables
-that the MANIFEST does not list. A database that may be corrupt is therefore opened in a *mirror*: a
-temporary directory with symbolic links to its files.
+(SST files) that the MANIFEST does not list. A database that may be corrupt is therefore opened in a
+*mirror*: a temporary directory with symbolic links to its files.
 """
 
 import struct
@@ -35,9 +35,10 @@ _CHECKSUM_MASK = 0xA282EAD8
 
 @contextmanager
 def mirrored(directory: Path, scratch: Path | None = None) -> Iterator[RocksEngine]:
-    """Open the database in `directory` for reading, through a temporary mirror under `scratch`.
+    """Open the database in `directory` for reading, through a mirror.
 
-    Raise EngineDamage if it does not open.
+    The mirror is created under `scratch`, or in the system's temporary directory. Raise
+    EngineDamage if the database does not open.
     """
     with _opened_mirror(directory, scratch, {}) as engine:
         yield engine
@@ -49,7 +50,8 @@ def mirrored_with_repairs(
 ) -> Iterator[RocksEngine]:
     """Like `mirrored`, but as if `repair` had been called.
 
-    The repairs may restore an earlier state, so the caller must compare the state with the log.
+    The repairs may restore an earlier state, so the caller must compare the state with the log. For
+    `is_salvage`, see ``RocksEngine``.
     """
     with _opened_mirror(directory, scratch, _repairs(directory, scratch), is_salvage) as engine:
         yield engine

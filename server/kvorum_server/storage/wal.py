@@ -67,9 +67,9 @@ class WriteAheadLog:
     The first write of a segment repeats the live state, so older segments are needed only for their
     entries.
 
-    The methods ``append`` and ``claim`` run in the node's main thread, and ``sync`` runs in a
-    background thread. The caller must ensure that these calls never overlap, which an assertion
-    checks. Properties may be read at any time.
+    A running node calls ``sync`` in a background thread, and the other methods in its main thread.
+    The caller must ensure that these calls never overlap, which an assertion checks. Properties may
+    be read at any time.
     """
 
     __slots__ = (
@@ -169,7 +169,6 @@ class WriteAheadLog:
 
     @property
     def has_unsynced(self) -> bool:
-        """Whether some appended data is not synced yet."""
         return self._durable != self._end
 
     @property
@@ -189,7 +188,7 @@ class WriteAheadLog:
 
     @property
     def segment_numbers(self) -> range:
-        """The numbers of all segments that a start would read, including the spare ones."""
+        """The numbers of all segments that recovery would read, including the spare ones."""
         return range(self._segments[0].number, self._segments[-1].number + len(self._spares) + 1)
 
     def append(self, records: Sequence[Record]) -> None:
@@ -271,8 +270,9 @@ class WriteAheadLog:
         """Append the entries in `logs` again, so that the next sync deletes the segments up to
         `number`. The node uses this to replace a corrupt segment with the entries in its memory.
 
-        Return False unless `logs` has exactly the uncompacted entries of each group. Raise
-        NoSpaceLeft as ``append`` does.
+        If `number` is a spare segment, delete it and the later spares instead. Otherwise return
+        False unless `logs` has exactly the uncompacted entries of each group. Raise NoSpaceLeft as
+        ``append`` does.
         """
         self._check_usable()
         if number > self._end.segment:  # a spare has no entries, and the next sync recreates it
@@ -296,8 +296,9 @@ class WriteAheadLog:
     def sync(self) -> None:
         """Make all records durable, delete obsolete segments and preallocate new ones. Blocks.
 
-        Raise DiskFailure on an I/O error, after which the log is unusable. If the disk is too full
-        to preallocate, only ``reserve_ok`` becomes False.
+        Raise DiskFailure on an I/O error, after which the log is unusable. Raise WalDamage if
+        entries that must be copied out of an old segment are corrupt. If the disk is too full to
+        preallocate, only ``reserve_ok`` becomes False.
         """
         self._check_usable()
         self._syncing = True
@@ -388,7 +389,7 @@ class WriteAheadLog:
             self._unsynced.append(current)
 
     def _ensure_space(self, size: int) -> None:
-        """Start the next segment if `size` bytes do not fit. NoSpaceLeft changes nothing."""
+        """Start the next segment if `size` bytes do not fit. On NoSpaceLeft, nothing changes."""
         if self._end.offset + size > self._segments[-1].size_bytes:
             self._start_segment(size)
 
@@ -456,8 +457,8 @@ class WriteAheadLog:
         return made
 
     def release_spare(self) -> bool:
-        """Delete the newest spare segment, so that the engine can start on a full disk. Return
-        False if there is none. The next sync recreates it if there is space.
+        """Delete the newest spare segment, for example so that the engine can start on a full disk.
+        Return False if there is none. The next sync recreates the segment if there is space.
         """
         self._check_usable()
         if not self._spares:
