@@ -1,4 +1,4 @@
-"""Offline tools for the data directory of a stopped node, such as ``kvorum-server verify``.
+"""The subcommands of ``kvorum-server`` that work on a data directory without a running node.
 
 Each tool is a module, listed in ``TOOLS``, whose ``main(arguments)`` returns the exit code. The
 tools use the same log, engine and row code as a node, so they leave a directory that a node could

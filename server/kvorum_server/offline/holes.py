@@ -43,10 +43,11 @@ def readable_rows(
 
 
 def _end_of_hole(rows: RowSource, start: bytes, end: bytes) -> bytes:
-    """Return the lowest key from `start` at which a scan does not fail as it does at `start`.
+    """Return the end of the hole at `start`, or `start` if a scan from there now succeeds.
 
-    The keys of a corrupt block are unknown, so this searches for the boundary byte by byte. An
-    error names its file and offset, which keeps the search from jumping to another corrupt block.
+    The keys of a corrupt block are unknown, so this searches for the lowest key from which a scan
+    no longer fails with the same error. An error names its file and offset, so the search cannot
+    confuse two corrupt blocks.
     """
     error = _error_at(rows, start, end)
     if error is None:  # the read has failed only once
@@ -59,6 +60,7 @@ def _end_of_hole(rows: RowSource, start: bytes, end: bytes) -> bytes:
     # that key with a zero byte appended, ends the hole.
     prefix = b""
     while is_before_end(prefix + b"\x00"):
+        # If the key has become too long, end the hole after all keys that start with `prefix`.
         if len(prefix) > len(start) + SEARCH_BYTES_MAX:
             stem = prefix.rstrip(b"\xff")
             return min(end, stem[:-1] + bytes([stem[-1] + 1]))

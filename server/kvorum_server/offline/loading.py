@@ -1,8 +1,8 @@
 """Loads the keys and leases of a backup file into the database of a restored cluster.
 
 Each key goes to the partition that its hash selects. If the number of partitions is unchanged,
-every key stays in its original partition. Each partition then continues with the leases, the
-revision and the log time that the backup recorded for it.
+every key stays in its original partition. Each partition then keeps its leases and its log time.
+Revisions and log indexes always continue above those in the backup.
 """
 
 import contextlib
@@ -53,8 +53,8 @@ class RestoreError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RestoredGroup:
-    """A group that is being restored. ``replica`` is None if this node has none. ``meta`` is None
-    until the backup is loaded, and always for the catalog.
+    """A group that is being restored. ``replica`` is None if this node does not hold the group.
+    ``meta`` is None until the backup is loaded, and always for the catalog.
     """
 
     configuration: Configuration
@@ -64,7 +64,10 @@ class RestoredGroup:
 
 
 class BackupLoader:
-    """Loads a backup into a new engine, and sets each group's initial log index and revision."""
+    """Loads a backup into a new engine, and sets each group's initial log index and revision.
+
+    ``restored_meta`` explains `revision_bump` and `revision_min`.
+    """
 
     def __init__(
         self,
@@ -183,9 +186,10 @@ class BackupLoader:
         if not large and not self._small_rows:  # no large value awaits a flush
             engine.write(rows)
             return
-        # Large values and keys are in different tables. A file with both would overlap every other
-        # file, and RocksDB would have to rewrite all of them before the node could accept writes.
-        # The other rows therefore wait in memory until `_flush` has flushed the large values.
+        # Large values and keys are in different tables. An SST file with both would overlap every
+        # other file, and RocksDB would have to rewrite all of them before the node could accept
+        # writes. The other rows therefore wait in memory until `_flush` has flushed the large
+        # values.
         engine.write(large)
         self._small_rows.update(rows)
 

@@ -1,14 +1,14 @@
 """Verifies the whole write-ahead log of a stopped node.
 
 The check reads the log with the same code as a starting node (``storage/recovery.py``). It
-therefore reports all corruption that would prevent a start:
+therefore reports all corruption of the log that would prevent a start:
 
 - bad checksums, or wrong metadata at the start of a log file;
 - gaps between writes, or the loss of data that had been synced;
 - contradictory records, or missing entries.
 
-It also makes two checks that a node makes only when it applies an entry. Each entry must parse
-according to its kind, and the terms and timestamps of a group's entries must never decrease.
+In addition, each entry must parse according to its kind, and the terms and timestamps of a group's
+entries must never decrease.
 
 The check changes nothing. An incomplete write at the end of the log is reported as a note and is
 not truncated.
@@ -36,8 +36,9 @@ from kvorum_server.types import Configuration, Entry, EntryKind, GroupId
 class LogCheck:
     """Reads and verifies a stopped node's write-ahead log, and holds the results.
 
-    ``replicas`` is empty if the log is corrupt, because the replica states are then unknown.
-    ``locations`` maps each entry to the file and offset of its record.
+    ``replicas`` is empty if the log cannot be replayed to its end. ``records`` counts the records
+    by type, and ``entries`` counts all stored entries, including overwritten ones. ``locations``
+    maps each (group, index) to the file and offset of the last write with that entry.
     """
 
     findings: Findings
@@ -50,7 +51,11 @@ class LogCheck:
     entries: int = 0
 
     def run(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> None:
-        """Read the log, and add corruption to ``findings``. Raise NewerFormat or OSError."""
+        """Read the log, and add corruption to ``findings``.
+
+        Call ``advanced(files_read, files_total)`` after each file. Raise NewerFormat or OSError if
+        the log cannot be checked.
+        """
         self.reading.on_record = self._check_record
         try:
             self.files = self.reading.read(disk, advanced)
@@ -123,7 +128,9 @@ class LogCheck:
 
 
 def last_entry(replica: RecoveredReplica) -> Entry:
-    """Return the last entry of `replica`, or a no-op in the position of the last compacted one."""
+    """Return the last entry of `replica`. For an empty log, return a no-op with the index, term and
+    log time of the last compacted entry.
+    """
     if replica.entries:
         return replica.entries[-1]
     index, term = replica.log_start

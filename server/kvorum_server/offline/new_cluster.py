@@ -4,7 +4,8 @@ After a majority is lost permanently, the cluster cannot commit or elect, becaus
 know what the other nodes acknowledged. This tool makes the survivor the only voter of every group
 by appending a configuration entry in a new term. On its next start, the node elects itself and
 commits its whole log. Writes that only the lost nodes had are lost. If the survivor's state is
-corrupt, or other directories are given, ``salvage.py`` first assembles the best state and log.
+corrupt or lost, or ``--also`` names the directories of other nodes, ``salvage.py`` first assembles
+the best state and log.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -62,14 +63,15 @@ TRANSACTIONS_SHOWN_MAX = 20
 class SurvivorState:
     """The data on the node that is about to become a new cluster.
 
-    ``held`` has the node's existing replicas. A partition without a replica on this node has lost
-    its data; ``recreated`` has an empty replica for each such partition.
+    ``held`` has the node's replicas, except learners that never received data. All other partitions
+    have lost their data, and ``recreated`` has an empty replica for each of them.
     """
 
     survivor: MemberInfo
     others: Sequence[str]
     """The names of the old cluster's other members."""
     level: int
+    """The old cluster's feature level."""
     held: Mapping[GroupId, RecoveredReplica]
     recreated: Mapping[GroupId, RecoveredReplica]
     transactions: Sequence[str]
@@ -97,8 +99,9 @@ def force_new_cluster(
     `confirm` is called with a warning about data loss, and returns what the operator typed. The
     operator must type the old cluster id to proceed.
 
-    `donors` are the data directories of other nodes, from which unreadable rows are copied. Rows
-    that no directory can supply are given up only with `may_lose_rows`.
+    `donors` are the data directories of other nodes, which supply the rows, entries and groups that
+    this node cannot read or does not have. Rows that no directory can supply are given up only with
+    `may_lose_rows`.
 
     Raise ToolError if the operator does not confirm or the directory is unsuitable, or StorageError
     if the storage fails.
@@ -274,9 +277,10 @@ def _empty_replica(
     write_quorum: int,
     stamp: int,
 ) -> RecoveredReplica:
-    """Return an empty replica of the lost partition `group`, which is the group's only voter.
+    """Return an empty replica that is the only voter of the lost partition `group`.
 
-    Its replica id is one that this node has never used in that group.
+    Its replica id is one that this node has never used in that group. Its log time starts at
+    `stamp`.
     """
     known = check.reading.state.retired.get(group, 0)
     present = check.replicas.get(group)
@@ -307,8 +311,8 @@ def _replacement_records(
     """Return the records that create an empty replica for each lost partition.
 
     Without these replicas, operations that span all partitions would fail forever. Any pending
-    transaction that a lost partition was coordinating will be aborted, because the empty replica
-    has no record of it.
+    transaction whose primary was lost will be aborted, because the empty replica has no record of
+    it.
     """
     records: list[Record] = []
     for group, new in recreated.items():

@@ -137,7 +137,7 @@ class PartialState:
         return large_key(self._space, key) if len(version) == SUMMARY_BYTES else b""
 
     def _ttl_rows(self) -> Iterator[Row]:
-        # An indexed lease must have exactly one key, so omit those whose key was lost.
+        # A lease in the TTL table must have exactly one key, so omit the leases whose key was lost.
         used = set()
         for key, version in self._scan(Table.CURRENT):
             value_key = self._value_key(key, version)

@@ -7,8 +7,8 @@ The command has two operations:
   ``new_cluster.py``).
 
 Both operations reject a corrupt log, change nothing until all checks have passed, and take effect
-with a single atomic write. Before that write, a new cluster may have to replace the node's database
-with a salvaged one (``salvage.py``).
+with a single atomic write. Before that write, the second operation may have to replace the node's
+database with a salvaged one (``salvage.py``).
 """
 
 import re
@@ -33,7 +33,7 @@ CLUSTER_ID_BYTES = 16
 
 @dataclass(frozen=True, slots=True)
 class EntryName:
-    """Identifies a log entry by position and checksum."""
+    """Identifies a log entry by its group, its index and its ``entry_checksum``."""
 
     group: GroupId
     index: int
@@ -138,9 +138,8 @@ def _prompt(prompt: str) -> str:
 def skip_entry(data: Path, name: EntryName) -> None:
     """Mark an entry to be applied as a no-op by the stopped node in the directory `data`.
 
-    Use this if applying the entry crashes the server on every start. It must be done on every node
-    that holds the group, because the replicas would otherwise diverge. If the node has not received
-    the entry yet, the entry is skipped when it arrives.
+    This must be done on every node that holds the group, because the replicas would otherwise
+    diverge. If the node has not received the entry yet, the entry is skipped when it arrives.
 
     Raise ToolError if the node has no replica of the group, or if the entry was already applied,
     has another checksum, holds no commands or needs a newer release. Raise StorageError if the

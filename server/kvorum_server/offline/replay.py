@@ -54,7 +54,7 @@ def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica
     machine = KvMachine(
         space=replica.space,
         overlay=overlay,
-        # With an age limit, loading the machine would read stored events, which may be corrupt.
+        # With `history_age_ms`, loading would read stored events, which may be corrupt.
         config=replace(with_cluster_settings(Config(), bootstrap), history_age_ms=0),
         group=replica.group,
         tokens=TokenRange.of_partition(replica.group - 1, partitions) if partitions > 1 else None,
@@ -66,7 +66,7 @@ def _partition(overlay: Overlay, bootstrap: Bootstrap, replica: RecoveredReplica
 def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
     _finish_entry(machine)  # the stored state may be in the middle of a sweep
     for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
-        # A new leader may have replaced the entry that the operator marked.
+        # A new leader may have replaced the entry that `recover --skip-entry` has marked.
         if replica.skipped.get(entry.index) == entry_checksum(entry):
             entry = replace(entry, kind=EntryKind.NO_OP, payload=b"")
         machine.apply(entry)

@@ -1,8 +1,7 @@
 """The report of ``kvorum-server verify``, with text and JSON output.
 
 A *finding* is corruption, which makes the exit code 1. A *note* is harmless but worth knowing, such
-as a partly written record at the end of the write-ahead log. A corrupt disk can produce many
-findings, so only the first ones are listed and the rest are counted.
+as a partly written record at the end of the write-ahead log.
 
 The text has no colours, so that it can be pasted into tickets and emails.
 """
@@ -12,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, field
 
 FINDINGS_MAX = 100
-"""The number of corruption findings that a report lists. Later ones are only counted."""
+"""A corrupt disk can produce many findings, so a report lists this many and counts the rest."""
 
 REMEDY = 'To repair this node, see "Repair" in docs/operate/backup-and-repair.md.'
 
@@ -43,7 +42,6 @@ class Findings:
         self.count = 0
 
     def add(self, file: str, offset: int | None, message: str) -> None:
-        """Count a finding, and keep it unless ``FINDINGS_MAX`` are already kept."""
         self.count += 1
         if len(self.kept) < FINDINGS_MAX:
             self.kept.append(Finding(file, offset, message))
@@ -53,8 +51,10 @@ class Findings:
 class ReplicaReport:
     """The part of the ``verify`` report that describes one replica.
 
-    ``applied`` is None if the state could not be read. ``rows`` has the row count of each table.
-    ``skipped`` has the indexes that ``recover --skip-entry`` has marked.
+    ``commit``, ``applied``, ``checkpoint``, ``log_first`` and ``log_last`` are log indexes.
+    ``applied`` is None if the state is lost or could not be read. ``vote`` is a replica id, or 0.
+    ``outgoing`` has the old voters during a membership change. ``rows`` has the row count of each
+    table. ``skipped`` has the indexes that ``recover --skip-entry`` has marked.
     """
 
     group: int
@@ -77,7 +77,12 @@ class ReplicaReport:
 
 @dataclass(slots=True)
 class DirectoryReport:
-    """The result of ``kvorum-server verify`` for one data directory."""
+    """The result of ``kvorum-server verify`` for one data directory.
+
+    ``boot`` counts the node's starts. ``segments`` counts the log's files with data, and
+    ``spare_segments`` the preallocated ones. ``writes`` and ``entries`` are totals for the log, and
+    ``records`` has the number of records of each type.
+    """
 
     directory: str
     identity: str = ""
@@ -94,7 +99,6 @@ class DirectoryReport:
 
     @property
     def is_clean(self) -> bool:
-        """Whether no corruption was found."""
         return not self.findings.count
 
     def as_json(self) -> str:
@@ -118,7 +122,6 @@ class DirectoryReport:
         return json.dumps(values, indent=2)
 
     def as_text(self) -> str:
-        """Return the report as human-readable text."""
         records = ", ".join(f"{count} {name}" for name, count in sorted(self.records.items()))
         cluster = f"cluster {self.cluster_id}" if self.cluster_id else "no cluster yet"
         lines = [

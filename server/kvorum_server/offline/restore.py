@@ -1,8 +1,8 @@
 """``kvorum-server restore``: creates the data directory of a new cluster's node from a backup.
 
 Each node restores without a network, so the cluster id and node identities are hashes of the file's
-checksum, the initial cluster, the options and ``--token``, which must be unique for each restore.
-Nodes that were restored with different inputs reject each other.
+checksum, the initial cluster, the options and ``--token``. That token is a name that must be unique
+for each restore. Nodes that were restored with different inputs reject each other.
 """
 
 import argparse
@@ -60,7 +60,7 @@ IDENTITY_BYTES = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restore:
-    """The parameters for restoring a backup file into a new data directory."""
+    """The options of ``kvorum-server restore``, which ``--help`` describes."""
 
     file: Path
     data: Path
@@ -248,8 +248,9 @@ def _check_header(header: BackupHeader, name: str) -> None:
 
 @contextlib.contextmanager
 def _staging(data: Path) -> Iterator[Path]:
-    """Yield ``<data>.restoring``, then sync it and rename it to `data`, or remove it on failure. A
-    crash leaves it under a name that no node uses.
+    """Yield the new directory ``<data>.restoring``, and durably rename it to `data` afterwards.
+
+    An exception removes the directory. A crash leaves it behind, under a name that no node uses.
     """
     staging = data.with_name(data.name + STAGING_SUFFIX)
     if not staging.parent.exists():
@@ -270,8 +271,9 @@ def _write_log(
 ) -> None:
     """Create the write-ahead log of a restored node in `path`.
 
-    Each partition is an installed snapshot, at an index that the old cluster never reached (see
-    ``kv/versions/group_view.py``). The catalog is built from `bootstrap`, as in any new cluster.
+    Each partition is an installed snapshot, at the index that ``restored_meta`` in
+    ``kv/versions/group_view.py`` has chosen. The catalog is built from `bootstrap`, as in any new
+    cluster.
     """
     records: list[Record] = [BootstrapRecord(bootstrap.SerializeToString(deterministic=True))]
     for group, restored in groups.items():

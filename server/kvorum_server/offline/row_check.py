@@ -127,18 +127,19 @@ class RowCheck:
 
     - The last applied entry is in the log.
     - The rows include all entries that the write-ahead log records as flushed to the database.
-    - A key's current version is identical to the copy in the stored watch event for that change.
+    - A key's current version is identical to the copy in the stored watch event for that change,
+      unless that event is compacted.
     - A key's revisions are in order, and none is higher than the replica's revision.
     - A large value that is stored separately and its key's current version refer to each other.
     - Every watch event above the compacted revision matches a current or past version of its key.
     - The value of every readable past version exists.
     - Every row of a client session was written by an applied log entry.
-    - A key and its lease refer to each other.
+    - A key and its lease refer to each other, and the TTL indexes match the leases.
     - Transactions and cached request results can be parsed, and are not newer than the last applied
       entry.
     - The catalog's rows can be parsed.
 
-    Compacted rows that have not been deleted yet are ignored.
+    Compacted history that has not been deleted yet is checked only in part.
     """
 
     def __init__(self, engine: Engine, replica: RecoveredReplica, findings: Findings) -> None:
@@ -513,6 +514,7 @@ class RowCheck:
                 "the database is corrupt: the stored client session has an invalid length of "
                 f"{len(row)} bytes (session {identity}, with {count} cached results)"
             )
+        # The high bits of a session id are the index of the entry that opened the session.
         if identity >> POSITION_BITS > index:
             raise InvalidRow(
                 f"the database is corrupt: client session {identity} is recorded as last used at "
@@ -690,7 +692,9 @@ class RowCheck:
 
 
 def _check_leases(row: bytes, versions: list[bytes]) -> None:
-    """Raise InvalidRow unless each lease record of an event row fits one of its `versions`."""
+    """Raise InvalidRow unless each lease record in the trailer of the event row `row` refers to one
+    of its `versions`, and has a TTL exactly if that version has a lease.
+    """
     for record in trailer_of(row).leases:
         position = record.position
         if position >= len(versions) or bool(record.ttl_ms) != bool(lease_of(versions[position])):

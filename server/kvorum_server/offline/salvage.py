@@ -3,8 +3,9 @@
 A group's rows come from the most advanced copy, in a current or quarantined database of this node
 or of another one (a *donor*). Replicas have equal rows at equal log indexes, so the other copies
 are brought to that index in memory. If a copy is intact, it is used whole. Otherwise the copies
-fill each other's *holes*, which are unreadable key ranges. The result is built in a temporary
-database, and nothing else changes until ``Salvage.install``.
+fill each other's *holes*, which are unreadable key ranges. A group whose log was never compacted is
+replayed instead. The result is built in a temporary database, and nothing else changes until
+``Salvage.install``.
 """
 
 import tempfile
@@ -103,7 +104,8 @@ def salvaged(
 ) -> Iterator["Salvage"]:
     """Assemble the states of the stopped node in `data`, whose log is `check`.
 
-    The replicas of `check` then describe the salvaged states. Raise ToolError if a group has none.
+    The replicas of `check` then describe the salvaged states. Raise ToolError if a donor is
+    unusable, or if no valid state results for one of the node's own replicas.
     """
     with ExitStack() as stack:
         copies = _copies_in(data, check, stack)
@@ -134,7 +136,9 @@ def salvaged(
 
 
 def _recency(log: RecoveredReplica) -> tuple[int, int]:
-    """Return the last term and index. The greatest log has every committed entry of the others."""
+    """Return the last term and index. The log with the highest result has every committed entry of
+    the other logs.
+    """
     last = last_entry(log)
     return last.term, last.index
 
@@ -217,7 +221,8 @@ class Salvage:
         group = newest.group
         if not last_entry(newest).index:
             return  # the donors have no data of the group either
-        # The id must be new, because the configurations in the log assign the old ones to others.
+        # The id must be new, because the configurations in the log assign the old ids to other
+        # nodes.
         retired = self._check.reading.state.retired.get(group, 0)
         empty = replace(
             newest,
@@ -284,10 +289,11 @@ class Salvage:
         return replace(replica, hard_state=hard_state, entries=applied + entries)
 
     def _report_replayed_keys(self, replica: RecoveredReplica) -> None:
-        """Name the keys whose commands run again on a state that lacks rows or its history.
+        """Add to ``losses`` the keys of the commands that will be applied to an incomplete state.
 
-        The log has no outcomes. A command that needs a lost row can get another outcome, which
-        shifts the later revisions and so fails later comparisons of other keys.
+        The log stores commands, not their results. A command that needs a lost row or the discarded
+        history can have a different result than in the old cluster. That shifts all later
+        revisions, so later commands that compare the revisions of other keys can fail too.
         """
         keys: set[bytes] = set()
         for entry in replica.entries[replica.checkpoint_index - replica.log_start[0] :]:
@@ -354,7 +360,7 @@ class Salvage:
         return stored_meta(self.engine, space) or latest.meta, False
 
     def _latest_of(self, replica: RecoveredReplica, copies: list[_Copy]) -> _Copy:
-        """Return the most advanced usable copy. One with a contradiction is the last resort."""
+        """Return the most advanced usable copy. Prefer those without a ``contradiction``."""
         # A copy that the log of `replica` cannot continue is installed as a snapshot, which must be
         # newer than the checkpoint.
         usable = [
@@ -465,7 +471,7 @@ class _Merge:
         """The parts of ``base_holes`` that no peer can read. Both use the space of `base`."""
 
     def rows(self) -> Iterator[Row]:
-        """Yield the rows, and then set the two lists."""
+        """Yield the rows. ``base_holes`` and ``holes`` are complete after the last one."""
         space = self._base.space
         yield from readable_rows(
             self._base.source, space_prefix(space), space_prefix(space + 1), self.base_holes

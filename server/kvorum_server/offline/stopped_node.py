@@ -24,7 +24,7 @@ from kvorum_server.storage.wal import WriteAheadLog
 
 @contextmanager
 def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
-    """Lock and read the log of the stopped node in `data`. Yield its directory and contents.
+    """Lock and read the log of the stopped node in `data`. Yield the log's disk and contents.
 
     Raise ToolError if the log is corrupt, or ConfigError if there is none.
     """
